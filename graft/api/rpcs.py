@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from graft.api.wire import RECORDS, pack, unpack
 from graft.engine import commands
-from graft.engine.commands import BACKFILL_SINCE, SINCE
+from graft.engine.commands import StartRun
 
 
 @attrs.frozen
@@ -57,20 +57,22 @@ RPCS: Final = {
     "remove_schedules": Rpc("Workflows", "RemoveSchedules", {"names": "schedules"}),
     "pause_schedule": Rpc("Workflows", "PauseSchedule", {"name": "schedule"}),
     "trigger_schedule": Rpc("Workflows", "TriggerSchedule", {"name": "schedule"}),
-    "backfill_schedule": Rpc("Workflows", "BackfillSchedule", {"name": "schedule"}, since=BACKFILL_SINCE),
+    "backfill_schedule": Rpc(
+        "Workflows", "BackfillSchedule", {"name": "schedule"}, since=StartRun.field_versions["backfill"]
+    ),
     # Deployments
-    "deployments": Rpc("Workflows", "Deployments", since=SINCE[commands.DeployFlow]),
-    "deployment": Rpc("Workflows", "Deployment", since=SINCE[commands.DeployFlow]),
-    "deploy": Rpc("Workflows", "DeployFlow", since=SINCE[commands.DeployFlow]),
-    "activate_version": Rpc("Workflows", "ActivateVersion", since=SINCE[commands.DeployFlow]),
-    "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=SINCE[commands.DeployFlow]),
+    "deployments": Rpc("Workflows", "Deployments", since=commands.DeployFlow.since_version),
+    "deployment": Rpc("Workflows", "Deployment", since=commands.DeployFlow.since_version),
+    "deploy": Rpc("Workflows", "DeployFlow", since=commands.DeployFlow.since_version),
+    "activate_version": Rpc("Workflows", "ActivateVersion", since=commands.DeployFlow.since_version),
+    "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=commands.DeployFlow.since_version),
     # Access and accounting
     "tokens": Rpc("Workflows", "Tokens"),
     "create_token": Rpc("Workflows", "CreateToken"),
     "revoke_tokens": Rpc("Workflows", "RevokeTokens"),
-    "save_receipt": Rpc("Workflows", "SaveReceipt", since=SINCE[commands.SaveReceipt]),
-    "audit_page": Rpc("Workflows", "Audit", since=SINCE[commands.AppendAudit]),
-    "quota": Rpc("Workflows", "Quota", since=SINCE[commands.SetQuota]),
+    "save_receipt": Rpc("Workflows", "SaveReceipt", since=commands.SaveReceipt.since_version),
+    "audit_page": Rpc("Workflows", "Audit", since=commands.AppendAudit.since_version),
+    "quota": Rpc("Workflows", "Quota", since=commands.SetQuota.since_version),
     # Membership
     "status": Rpc("Cluster", "Status"),
     "members": Rpc("Cluster", "Members"),

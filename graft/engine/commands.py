@@ -789,16 +789,6 @@ for _command in COMMANDS:
         for since in getattr(annotation, "__metadata__", ())
     }
 
-SINCE: Final = {command: command.since_version for command in COMMANDS}
-WHY_SINCE: Final = PauseRun.field_versions["why"]
-FIELDS_SINCE: Final = DropPlans.field_versions["unused_pools"]
-RESOURCES_SINCE: Final = RegisterMember.field_versions["resources"]
-DECIDED_SINCE: Final = StartRun.field_versions["decided"]
-LEADER_SINCE: Final = StartRun.field_versions["leader"]
-BACKFILL_SINCE: Final = StartRun.field_versions["backfill"]
-REGIONS_SINCE: Final = RegisterMember.field_versions["region"]
-HOST_FAILURE_SINCE: Final = RegisterMember.field_versions["host_failure"]
-CACHE_DEPENDENCIES_SINCE: Final = AttemptSettled.field_versions["dependencies"]
 
 _pack: Final = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 _unpack: Final = msgspec.msgpack.Decoder().decode

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.bundles import absolute_base, split_base
 from graft.api.validation import validate_base, validate_schedules, validate_triggers
-from graft.engine.commands import SINCE, ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.driver.host import Host
 from graft.engine.effects import Applied
 from graft.engine.registries.deployments import STALE
@@ -29,8 +29,8 @@ class DeploymentOperations:
 
     def validate(self, request: Deploy) -> None:
         """Raise UsageError for an invalid request, or Rejected if the cluster version is too old."""
-        if self._host.driver.version < SINCE[DeployFlow]:
-            raise too_old(self._host.driver.version, SINCE[DeployFlow])
+        if self._host.driver.version < DeployFlow.since_version:
+            raise too_old(self._host.driver.version, DeployFlow.since_version)
         validate_schedules(request.plan, request.schedules)
         validate_triggers(request.triggers)
         if request.source and split_base(validate_base(request.source)) is None:

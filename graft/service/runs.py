@@ -18,10 +18,6 @@ from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Start, new_run_id
 from graft.engine.commands import (
-    DECIDED_SINCE,
-    LEADER_SINCE,
-    SINCE,
-    WHY_SINCE,
     AnswerWait,
     AppendAudit,
     CancelRun,
@@ -171,7 +167,7 @@ class Runs(RunReader):
         hash = self._plans.hash_of(start.plan) if hash is None else hash
         await self._plans.ensure_registered(start.plan, hash, start.retention)
         command = self._start_command(start, hash)
-        if self._host.driver.version >= SINCE[AppendAudit]:
+        if self._host.driver.version >= AppendAudit.since_version:
             record = START_RECORDER.get()
             command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
         if backfill:
@@ -195,7 +191,7 @@ class Runs(RunReader):
         nodes, items = _split_results(plan, start.given)
         run_id = start.run_id or new_run_id(plan.stored_name, host.environment.clock.wall(), next(self._id_suffixes))
         params = msgspec.json.encode(self._values.encrypt_params(run_id, plan.root, start.params))
-        graph = host.engine.state.plans.get(hash) if host.driver.version >= DECIDED_SINCE else None
+        graph = host.engine.state.plans.get(hash) if host.driver.version >= StartRun.field_versions["decided"] else None
         return StartRun(
             run_id,
             hash,
@@ -209,7 +205,9 @@ class Runs(RunReader):
             start.moment,
             start.no_cache and has_cache(plan),
             host.orchestrator.decider.decide_initial(graph, run_id, params) if graph is not None else (),
-            (host.driver.leader or "") if host.driver.version >= LEADER_SINCE and not host.driver.is_alone else "",
+            (host.driver.leader or "")
+            if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
+            else "",
             **host.stamp(),
         )
 
@@ -505,7 +503,7 @@ class Runs(RunReader):
 
     def _supports_attribution(self) -> bool:
         """Return whether the cluster version can record who retried or resumed a run."""
-        return self._host.driver.version >= WHY_SINCE
+        return self._host.driver.version >= PauseRun.field_versions["why"]
 
     async def remove(self, run_ids: Sequence[str], reason: str = "", *, by: str = "") -> list[str]:
         """Delete finished runs with their hooks and data, and return the ids of those that existed.

@@ -31,7 +31,7 @@ from graft.platform.system import tune_memory
 from tests.bench.bench_engine import FAN, MODULE, chain
 
 ROOT = Path(__file__).resolve().parents[2]
-REPEATS, TURNS = 5, 5
+REPEATS, ROUNDS = 5, 5
 FAN_LENGTH, CHAIN_LENGTH = 3000, 500  # for `graft run`
 NAMES = (
     "fan-out of 1000",
@@ -107,12 +107,12 @@ def measure_commands() -> None:
         print((command_seconds(flow(steps)) - command_seconds(flow(1))) / (steps - 1) * 1e6)
 
 
-def turn(tree: Path) -> list[float]:
+def run_round(tree: Path) -> list[float]:
     """Run one round with the version in `tree` and return its results."""
     environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'dsl'}"}
     command = [sys.executable, "-m", "tests.bench.bench_steps", "--once"]  # its own copy, since internal modules move
     done = subprocess.run(command, env=environment, cwd=tree, check=True, capture_output=True, text=True)
-    return [float(each) for each in done.stdout.split()]
+    return [float(word) for word in done.stdout.split()]
 
 
 def main() -> None:
@@ -125,9 +125,9 @@ def main() -> None:
         measure_commands()
         return
     trees = [ROOT] if options.beside is None else [options.beside.resolve(), ROOT]
-    turns = [[turn(tree) for tree in trees] for _ in range(TURNS)]
+    rounds = [[run_round(tree) for tree in trees] for _ in range(ROUNDS)]
     for at, name in enumerate(NAMES):
-        figures = [median(each[tree][at] for each in turns) for tree in range(len(trees))]
+        figures = [median(round_result[tree][at] for round_result in rounds) for tree in range(len(trees))]
         ratio = f"   {figures[-1] / figures[0]:.2f} of the other" if len(figures) > 1 else ""
         print(f"{name:28}" + "".join(f"{figure:8.0f} us" for figure in figures) + ratio, flush=True)
 

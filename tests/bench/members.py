@@ -112,7 +112,7 @@ async def open_members(base: Path, *settings: str) -> AsyncIterator[Members]:
 
 def _start(base: Path, name: str, addresses: dict[str, str], settings: tuple[str, ...]) -> MemberProcess:
     words = ["serve", "--name", name, "--data", str(base / name), "--listen", addresses[name]]
-    words += [f"--founder={founder}" for founder in addresses] + [f"--peer={each}" for each in addresses.values()]
+    words += [f"--founder={founder}" for founder in addresses] + [f"--peer={address}" for address in addresses.values()]
     words += ["--certs", str(base / "certs"), "--set", f"service_name={SERVICE}"]
     words += [f"--set={setting}" for setting in settings]
     environment = {key: value for key, value in os.environ.items() if not key.startswith("GRAFT_")}
@@ -141,9 +141,9 @@ async def _together(certificates: DevCertificates, addresses: list[str]) -> str:
 
 def free_addresses(count: int) -> list[str]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-    for each in sockets:
-        each.close()
+    addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
+    for sock in sockets:
+        sock.close()
     return addresses
 
 
@@ -174,7 +174,7 @@ def descendants(pid: int) -> list[int]:
         ]
     except OSError:
         return []
-    return children + [each for child in children for each in descendants(child)]
+    return children + [descendant for child in children for descendant in descendants(child)]
 
 
 def round_trip_seconds(count: int = 2000) -> float:
@@ -192,10 +192,10 @@ def round_trip_seconds(count: int = 2000) -> float:
         theirs.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         taken = []
         for _ in range(count):
-            began = time.perf_counter()
+            started = time.perf_counter()
             theirs.sendall(b"x")
             theirs.recv(1)
-            taken.append(time.perf_counter() - began)
+            taken.append(time.perf_counter() - started)
         return sorted(taken)[count // 2]
     finally:
         ours.close()

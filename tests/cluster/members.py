@@ -105,10 +105,10 @@ class Node:
             self.ended.set()
 
     async def _run_with_files(self, worker: AttemptRunner, task_status: trio.TaskStatus[None]) -> None:
-        shared, told = None, self.cluster.told
+        shared, reported = None, self.cluster.told
         if self.cluster.shared is not None:
             self.collector = FileCollector(self.member.host, self.member.runs.fresh)
-            shared = SharedFiles(self.collector, self.cluster.shared, "test", lambda _, text: told.append(text))
+            shared = SharedFiles(self.collector, self.cluster.shared, "test", lambda _, text: reported.append(text))
         self.exchange = exchange = FileExchange(self.member.host, self.member.rpc, self.cluster.copy, shared)
         async with trio.open_nursery() as nursery:
             self.standbys = Standbys(self.member, None if shared else exchange.fetch, flush_logs)
@@ -159,7 +159,7 @@ class Cluster:
         self.shared: ObjectBlobs | None = None  # shared file storage
         self.told: list[str] = []  # operator log messages
         self.founders = tuple(raft.RaftMember(id, n + 1, "voter") for n, id in enumerate(ids))
-        self.nodes = {each.id: Node(self, each.id) for each in self.founders}
+        self.nodes = {founder.id: Node(self, founder.id) for founder in self.founders}
 
     @asynccontextmanager
     async def copy(self, address: str, sha256: str) -> AsyncIterator[Iterator[bytes]]:
@@ -185,14 +185,14 @@ class Cluster:
         """Wait for an established leader that all running members, or those in `among`, follow."""
         ids = set(self.nodes if among is None else among)
 
-        def found() -> Node | None:
+        def probe() -> Node | None:
             nodes = [node for node in self.running if node.id in ids]
             for node in nodes:
                 if node.member.host.leads and all(n.member.host.driver.leader == node.id for n in nodes):
                     return node
             return None
 
-        return await until(found)
+        return await until(probe)
 
     async def start(self, flow: str, node: Node, run_id: str | None = None, **params: Any) -> str:
         compiled = compile_text("graft = 1\nname = 'f'\n" + flow, filename="flow.toml", base=self.base)

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from graft.api.runs import END_CURSOR
-from graft.engine.commands import LEADER_SINCE
+from graft.engine.commands import StartRun
 from graft.engine.driver.host import Watchers
 from graft.raft.driver import driver
 from graft.raft.messages import Heartbeat
@@ -37,7 +37,9 @@ def bare_news(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return sent
 
 
-@pytest.mark.parametrize(("version", "member"), [(LEADER_SINCE - 1, "a"), (LEADER_SINCE, "c")])
+@pytest.mark.parametrize(
+    ("version", "member"), [(StartRun.field_versions["leader"] - 1, "a"), (StartRun.field_versions["leader"], "c")]
+)
 async def test_a_chain_runs_on_the_leader(tmp_path: Path, version: int, member: str) -> None:
     async with led_by_c(tmp_path, version) as cluster:
         view = await cluster.end(cluster["c"], await cluster.start(CHAIN, cluster["c"]))

@@ -70,7 +70,7 @@ async def members(base: Path, shared: ObjectBlobs | None = None) -> AsyncIterato
         for id, node in cluster.nodes.items():
             node.offer = evolve(node.offer, labels={"on": id})
             await node.start(cluster.founders)
-        await until(lambda: all(each.member.host.driver.version == CLUSTER_VERSION for each in cluster.running))
+        await until(lambda: all(peer.member.host.driver.version == CLUSTER_VERSION for peer in cluster.running))
         yield cluster
 
 
@@ -86,8 +86,8 @@ async def test_stopped_exchange_rejects_replication_requests(base: Path) -> None
         raise AssertionError("nothing is copied")
 
     async with members(base) as cluster:
-        asked = cluster["a"].member
-        files = FileExchange(asked.host, asked.rpc, copy)
+        member = cluster["a"].member
+        files = FileExchange(member.host, member.rpc, copy)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(files.run)
             await until(lambda: files._nursery is not None)
@@ -196,10 +196,10 @@ async def test_step_succeeds_only_after_its_file_is_replicated(base: Path) -> No
 async def test_full_disk_on_one_member_blocks_no_step(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     put = BlobDirectory.put
 
-    def put_unless_full(blobs: BlobDirectory, pieces: Iterable[bytes], sha256: str = "") -> Blob:
+    def put_unless_full(blobs: BlobDirectory, chunks: Iterable[bytes], sha256: str = "") -> Blob:
         if blobs.directory.name == "b":
             raise StoreFull("no space left")
-        return put(blobs, pieces, sha256)
+        return put(blobs, chunks, sha256)
 
     monkeypatch.setattr(BlobDirectory, "put", put_unless_full)
     with trio.fail_after(2 * DEFAULT_TIMEOUT_SECONDS):
@@ -224,7 +224,7 @@ async def test_crash_before_settling_records_no_artifact(base: Path, monkeypatch
 
 @pytest.mark.parametrize("is_new", [True, False])
 async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Path, is_new: bool) -> None:
-    certificates, blobs, asked = (
+    certificates, blobs, requests = (
         generate_dev_certificates(tmp_path, "demo", ["a", "b"]),
         MemoryBlobs(),
         list[pb.FileRequest](),
@@ -232,17 +232,17 @@ async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Pat
     small, large = blobs.put([b"small"]), blobs.put([b"large" * 500_000])
 
     async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk, None]:
-        asked.append(request)
-        pieces = list(blobs.read(request.sha256))
-        if is_new and request.apart and len(pieces) > 1:
+        requests.append(request)
+        chunks = list(blobs.read(request.sha256))
+        if is_new and request.apart and len(chunks) > 1:
             yield pb.FileChunk(apart=True)
             return
-        for piece in pieces:
-            yield pb.FileChunk(data=piece)
+        for chunk in chunks:
+            yield pb.FileChunk(data=chunk)
 
     async def copied(sha256: str) -> bytes:
-        async with copy(server.addresses[0], sha256) as pieces:
-            return await trio.to_thread.run_sync(b"".join, pieces)
+        async with copy(server.addresses[0], sha256) as chunks:
+            return await trio.to_thread.run_sync(b"".join, chunks)
 
     security, files = ServerSecurity(certificates.members["a"], "demo"), blobs.read if is_new else None
     async with (
@@ -252,7 +252,7 @@ async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Pat
         copy = FileConnections(nursery, ClientSecurity(certificates.members["b"], "demo"))
         assert await copied(small.sha256) == b"small"
         assert await copied(large.sha256) == b"large" * 500_000
-        assert all(each.apart and each.here for each in asked)
+        assert all(request.apart and request.here for request in requests)
         nursery.cancel_scope.cancel()
 
 
@@ -267,9 +267,9 @@ async def test_idle_file_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -
     async with open_server(services, listen=["127.0.0.1:0"]) as server, trio.open_nursery() as nursery:
         copy = FileConnections(nursery)
         for _ in range(2):  # the second iteration reconnects
-            async with copy(server.addresses[0], "0f" * 32) as pieces:
+            async with copy(server.addresses[0], "0f" * 32) as chunks:
                 await pause(0.3)
-                assert await trio.to_thread.run_sync(b"".join, pieces) == b"content"
+                assert await trio.to_thread.run_sync(b"".join, chunks) == b"content"
             assert len(server.connections) == 1
             await until(lambda: not server.connections)
         await until(lambda: not nursery.child_tasks)
@@ -315,14 +315,14 @@ async def test_step_waits_for_its_upload_to_shared_storage(base: Path) -> None:
 
 
 async def test_hung_shared_storage_does_not_exhaust_the_thread_pool(base: Path) -> None:
-    answers, tell = threading.Event(), lambda level, text: None
+    answers, log = threading.Event(), lambda level, text: None
 
     class Silent(ObjectBlobs):
         def claim(self, cluster: str) -> None:
             answers.wait(2 * DEFAULT_TIMEOUT_SECONDS)
 
     async with members(base, ObjectBlobs(MemoryStore(), "memory")) as cluster, trio.open_nursery() as nursery:
-        files = SharedFiles(cluster["a"].collector, Silent(MemoryStore(), "memory"), "test", tell)
+        files = SharedFiles(cluster["a"].collector, Silent(MemoryStore(), "memory"), "test", log)
         for _ in range(100):
             nursery.start_soon(files.upload, ["0f" * 32])
         await trio.testing.wait_all_tasks_blocked()
@@ -351,8 +351,8 @@ async def test_large_file_is_replicated_sequentially(base: Path, monkeypatch: py
     @asynccontextmanager
     async def counted(cluster: Cluster, address: str, sha256: str) -> AsyncIterator[Iterator[bytes]]:
         at_once.append(at_once[-1] + 1)
-        async with copy(cluster, address, sha256) as pieces:
-            yield pieces
+        async with copy(cluster, address, sha256) as chunks:
+            yield chunks
         at_once.append(at_once[-1] - 1)
 
     monkeypatch.setattr(Cluster, "copy", counted)
@@ -365,14 +365,14 @@ async def test_large_file_is_replicated_sequentially(base: Path, monkeypatch: py
 
 
 async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object) -> None:
-    began, settled, is_here = list[Assignment](), list[Outcome](), trio.Event()
+    assignments, settled, is_here = list[Assignment](), list[Outcome](), trio.Event()
 
     class Lacking:
         """A worker that lacks a file at first."""
 
         def start(self, assignment: Assignment, settle: Settle) -> None:
-            began.append(assignment)
-            if len(began) == 1:
+            assignments.append(assignment)
+            if len(assignments) == 1:
                 settle(assignment, Outcome("failed", lacks="some hash"))
 
     class Files:
@@ -395,5 +395,5 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
         worker.cancel((1, 0, 0), 7)
         is_here.set()
         await trio.sleep(1)
-        assert (len(began), [each.status for each in settled]) == (1, ["cancelled"])
+        assert (len(assignments), [outcome.status for outcome in settled]) == (1, ["cancelled"])
         nursery.cancel_scope.cancel()

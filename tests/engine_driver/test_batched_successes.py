@@ -11,7 +11,7 @@ from attrs import evolve
 
 from graft.api.starts import Start
 from graft.engine import Applied
-from graft.engine.commands import SINCE, Command, SucceedAttempts, decode_command
+from graft.engine.commands import Command, SucceedAttempts, decode_command
 from graft.engine.driver import attempts
 from graft.member.embedded.engine import open_embedded
 from graft.sim.flow.cluster import accepted_results
@@ -90,7 +90,7 @@ async def test_batching_requires_support_from_all_members(
 ) -> None:
     monkeypatch.setattr(attempts, "MAX_UNBATCHED", 1)
     flow = f'[nodes.each]\nfor_each = "${{ range({COUNT}) }}"\npython = "trio.lowlevel:checkpoint"\n'
-    config = evolve(CONFIG, max_version=SINCE[SucceedAttempts] - older)
+    config = evolve(CONFIG, max_version=SucceedAttempts.since_version - older)
     with recorded() as log:
         async with open_cluster(tmp_path, "abc", config=config) as cluster:
             leader = await cluster.leader()

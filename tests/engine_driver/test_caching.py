@@ -8,7 +8,7 @@ import trio
 from msgspec.structs import replace
 
 from graft.api.starts import Start
-from graft.engine.commands import CLUSTER_VERSION, RegisterPlan, RemoveRuns, StartRun
+from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, RegisterPlan, RemoveRuns, StartRun
 from graft.engine.driver.state.cached_results import cached_views, explain_cache_miss, results_to_compare
 from graft.engine.registries.cache import node_prefix
 from graft.ids import KeyParts
@@ -126,7 +126,7 @@ def test_an_older_cluster_caches_only_results_without_dependencies(monkeypatch) 
         seconds, outcome = perform(assignment)
         return seconds, replace(outcome, dependencies=(("file:a", b"1"),) * (assignment.lookup("params")["day"] == 2))
 
-    monkeypatch.setattr("graft.engine.driver.attempts.CACHE_DEPENDENCIES_SINCE", CLUSTER_VERSION + 1)
+    monkeypatch.setitem(AttemptSettled.field_versions, "dependencies", CLUSTER_VERSION + 1)
     prices = Prices(worker=with_dependencies)
     results = [prices.run(f"r{number}", day)[0] for number, day in enumerate([1, 1, 2, 2])]
     assert results == [b'"r0"', b'"r0"', b'"r2"', b'"r3"']

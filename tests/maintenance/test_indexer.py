@@ -47,18 +47,18 @@ QUERIES = [
 
 
 async def answers(history: RunReader) -> list[list[str]]:
-    found: list[list[str]] = []
+    items: list[list[str]] = []
     for query in QUERIES:
         async with aclosing(history.found(query, 0)) as runs:
-            found.append([summary.run_id async for _, summary in runs if summary is not None])
-    return found
+            items.append([summary.run_id async for _, summary in runs if summary is not None])
+    return items
 
 
 async def plain_answers(history: RunReader) -> list[list[str]]:
     index, history.candidates = history.candidates, None
-    found = await answers(history)
+    results = await answers(history)
     history.candidates = index
-    return found
+    return results
 
 
 @pytest.fixture(autouse=True)
@@ -87,10 +87,10 @@ async def caught_up(engine: Embedded) -> None:
     indexer = engine.candidates
     assert isinstance(indexer, Indexer)
     await until(lambda: indexer.is_complete)
-    assert await is_asked(engine)
+    assert await uses_index(engine)
 
 
-async def is_asked(history: RunReader) -> bool:
+async def uses_index(history: RunReader) -> bool:
     """Return whether lookups use the index."""
     assert history.candidates is not None
     return (await history.candidates.lookup({"shop"}, None)).numbers is not None
@@ -100,10 +100,10 @@ async def check(engine: Embedded) -> None:
     """Compare indexed and unindexed results, both immediately and after the index catches up."""
     assert await answers(engine) == await plain_answers(engine)
     await caught_up(engine)
-    found = await answers(engine)
-    assert found == await plain_answers(engine)
-    assert found[0]
-    assert not found[-1]
+    results = await answers(engine)
+    assert results == await plain_answers(engine)
+    assert results[0]
+    assert not results[-1]
 
 
 async def test_runs_are_queued_for_indexing_only_once_there_is_an_index(
@@ -135,8 +135,8 @@ async def test_indexed_results_match_a_scan(tmp_path: Path) -> None:
             await check(engine)
         with open_history(data) as history:
             assert await answers(history) == await plain_answers(history)
-            assert await is_asked(history)
-        content = b"".join(each.read_bytes() for each in (data / DIRECTORY).iterdir())
+            assert await uses_index(history)
+        content = b"".join(path.read_bytes() for path in (data / DIRECTORY).iterdir())
         assert b"shop" in content
         assert b"sesame" not in content
         async with open_embedded(data) as engine:  # the next process reuses the index
@@ -172,13 +172,13 @@ async def test_index_catches_up_on_missed_changes(tmp_path: Path, monkeypatch: p
 async def test_live_runs_are_tracked_across_restarts(tmp_path: Path) -> None:
     data = tmp_path / "data"
     plan = compile_text('[nodes.a]\nsleep = "1h"', filename="f.toml", base=tmp_path).plan
-    for begun, ended, live in (("abc", "a", {2, 3}), ("d", "b", {3, 4})):
+    for started, finished, live in (("abc", "a", {2, 3}), ("d", "b", {3, 4})):
         async with open_embedded(data) as engine:
-            for run_id in begun:
+            for run_id in started:
                 await engine.start_run(Start(plan, run_id=run_id))
             await caught_up(engine)
-            await engine.cancel(ended)
-            await engine.wait_end(ended)
+            await engine.cancel(finished)
+            await engine.wait_end(finished)
             await caught_up(engine)
         with closing(RunIndex(data)) as index:
             assert index.live() == live
@@ -193,13 +193,13 @@ async def test_follower_maintains_its_own_index(tmp_path: Path) -> None:
             await cluster.end(other, await cluster.start("[nodes.a]\nvalue = 1", leader, run_id=f"r{number}"))
         runs = other.member.runs
         await until(lambda: other.member.indexer.is_complete)
-        found = await answers(runs)
-        assert found == await plain_answers(runs)
+        results = await answers(runs)
+        assert results == await plain_answers(runs)
         other.member.indexer.state_replaced()  # as after a snapshot
-        assert await answers(runs) == found
+        assert await answers(runs) == results
         await until(lambda: other.member.indexer.is_complete)
-        assert await answers(runs) == found
-        assert await is_asked(runs)
+        assert await answers(runs) == results
+        assert await uses_index(runs)
 
 
 @pytest.mark.parametrize("damage", ["gone", "rotten"])

@@ -12,7 +12,7 @@ from graft.app.analysis.deployment_changes import read_source
 from graft.app.analysis.health import known_flows
 from graft.app.stored_runs import StoredRuns
 from graft.client import Client
-from graft.engine.commands import SINCE, DeployFlow
+from graft.engine.commands import DeployFlow
 from graft.errors import Rejected, UsageError
 from graft.member.server.restore import restore
 from graft.plan.deployment import DeclaredSchedule
@@ -81,7 +81,7 @@ async def test_an_older_server_has_no_deployed_flows(tmp_path, monkeypatch):
     def wrap(name, handler):
         return unknown if name.startswith("Deploy") else handler
 
-    monkeypatch.setitem(SINCE, DeployFlow, 99)
+    monkeypatch.setattr(DeployFlow, "since_version", 99)
     async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address, Client(address) as client:
         assert await known_flows(client, "", 10) == []
         with pytest.raises(Rejected, match="requires cluster version 99"):

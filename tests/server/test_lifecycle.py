@@ -62,14 +62,14 @@ async def test_result_buffer_is_configurable(field: Field) -> None:
 async def test_three_founders_and_one_that_joins(field: Field, tmp_path: Path) -> None:
     with trio.fail_after(90):
         async with field.together("abc") as serving:
-            clusters = {each.identity.cluster for each in serving.values()}
+            clusters = {server.identity.cluster for server in serving.values()}
             assert len(clusters) == 1
             async with field.client("a") as client:
                 assert await double(client, tmp_path, 4) == 8
             async with field.open("d") as joined, field.client("a") as client:
                 assert {joined.identity.cluster} == clusters
                 await until(lambda: any(m.id == "d" and m.role == "voter" for m in joined.member.configuration.members))
-                members = {each.id: each for each in await client.members()}
+                members = {member.id: member for member in await client.members()}
                 assert set(members) == set("abcd")
                 assert members["d"].address == field.address["d"]
                 assert (await client.drain("a")).text == "a is draining"
@@ -79,7 +79,7 @@ async def test_three_founders_and_one_that_joins(field: Field, tmp_path: Path) -
                 await client.remove_member("a")
                 async with field.client("b", "d") as other:
                     assert await double(other, tmp_path, 5) == 10
-                    assert {each.id for each in await other.members()} == set("bcd")
+                    assert {member.id for member in await other.members()} == set("bcd")
                 await until(lambda: "a was removed from the cluster" in field.ended.get("a", ""))
 
 
@@ -92,7 +92,7 @@ async def test_local_data_directory_becomes_the_first_member(field: Field, tmp_p
     with trio.fail_after(60):
         async with field.open("a") as first, field.client("a") as client:
             assert (await client.get(old)).outputs == {"result": 2}
-            assert [each.id for each in await client.members()] == ["a"]
+            assert [member.id for member in await client.members()] == ["a"]
             async with field.open("b", **{"discovery.peers": [field.address["a"]]}) as second:
                 assert second.identity.cluster == first.identity.cluster
                 await second.member.runs.fresh()
@@ -128,14 +128,14 @@ async def test_startup_errors_are_reported(field: Field, tmp_path: Path) -> None
                 pass
 
 
-async def _why_it_ended(field: Field, settings: Settings, *peers: str) -> str:
-    ended = ""
+async def _exit_reason(field: Field, settings: Settings, *peers: str) -> str:
+    reason = ""
     try:
         async with open_member_process(settings, peers=lambda: peers, log=field.tell, audit=field.audited.append):
             await trio.sleep_forever()
     except* UsageError as group:
-        ended = str(root_cause(group))
-    return ended
+        reason = str(root_cause(group))
+    return reason
 
 
 async def test_impostor_cannot_found_a_cluster(field: Field, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,20 +145,20 @@ async def test_impostor_cannot_found_a_cluster(field: Field, monkeypatch: pytest
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
 
-            async def found(name: str, **more: Any) -> None:
+            async def open_error(name: str, **more: Any) -> None:
                 async with field.open(name, "abc", **more):
                     raise AssertionError(f"{name} is in a cluster with an impostor")
 
-            nursery.start_soon(found, "a")
-            nursery.start_soon(found, "b")
-            nursery.start_soon(partial(found, "c", **certificate))
-            why = "the peer claims to be c, but its certificate identifies d"
-            await until(lambda: sum(why in line and "waiting for c" in line for line in field.lines) > 1)
+            nursery.start_soon(open_error, "a")
+            nursery.start_soon(open_error, "b")
+            nursery.start_soon(partial(open_error, "c", **certificate))
+            reason = "the peer claims to be c, but its certificate identifies d"
+            await until(lambda: sum(reason in line and "waiting for c" in line for line in field.lines) > 1)
             await until(lambda: sum("d claims to be c" in line for line in field.lines) > 0)
             await never(lambda: any(load_identity(field.base / name).cluster for name in "abc"), 1)
             nursery.cancel_scope.cancel()
-        texts = {(each.reason, each.identity, each.text) for each in field.audited}
-        assert ("identity", "d", why) in texts
+        texts = {(record.reason, record.identity, record.text) for record in field.audited}
+        assert ("identity", "d", reason) in texts
         assert ("identity", "d", "d claims to be c") in texts
 
 
@@ -172,13 +172,13 @@ async def test_copied_data_directory_is_rejected(field: Field, tmp_path: Path, v
         async with field.together("abc") as serving, field.client("b") as client:
             again = field.settings(victim, "abc", **{"storage.directory": str(tmp_path / "copy")})
             again = evolve(again, transport=evolve(again.transport, listen_port=0))
-            error = await _why_it_ended(field, again)
+            error = await _exit_reason(field, again)
             assert f"{victim} is already running with the same data directory" in error
             assert "join with an empty data directory" in error
             assert await double(client, tmp_path, 5) == 10
             assert serving[victim].identity == load_identity(tmp_path / "copy")
-            assert {each.id for each in await client.members()} == set("abc")
-            assert "duplicate" in {each.reason for each in field.audited}
+            assert {member.id for member in await client.members()} == set("abc")
+            assert "duplicate" in {record.reason for record in field.audited}
 
 
 async def test_duplicate_is_detected_before_joining(field: Field, tmp_path: Path) -> None:
@@ -195,8 +195,8 @@ async def test_duplicate_is_detected_before_joining(field: Field, tmp_path: Path
             shutil.copytree(tmp_path / "a", tmp_path / "copy", ignore=shutil.ignore_patterns("socket"))
             again = field.settings("a", "ab", **{"storage.directory": str(tmp_path / "copy")})
             again = evolve(again, transport=evolve(again.transport, listen_port=0))
-            error = await _why_it_ended(field, again, field.address["a"])
-            assert [each.reason for each in field.audited] == ["duplicate"]
+            error = await _exit_reason(field, again, field.address["a"])
+            assert [record.reason for record in field.audited] == ["duplicate"]
             assert "a is already running with the same data directory" in error
             nursery.cancel_scope.cancel()
 
@@ -216,25 +216,25 @@ async def _put_back(field: Field, client: Client, tmp_path: Path) -> str:
         await until(lambda: serving.member.host.driver.applied >= applied)
     shutil.rmtree(directory)
     old.rename(directory)
-    ended = ""
+    reason = ""
     try:
         with trio.move_on_after(15):
             async with field.open("c"):
                 await trio.sleep_forever()
     except* StorageError as group:
-        ended = str(root_cause(group))
-    return ended
+        reason = str(root_cause(group))
+    return reason
 
 
 async def test_rolled_back_directory_is_rejected_permanently(field: Field, tmp_path: Path) -> None:
     with trio.fail_after(150):
         async with field.together("ab"), field.client("a", "b") as client:
             for _ in range(5):
-                if ended := await _put_back(field, client, tmp_path):
+                if result := await _put_back(field, client, tmp_path):
                     break
-            assert "this data directory has lost acknowledged writes: c acknowledged the log up to entry" in ended
-            assert "empty it, and the member will rejoin" in ended
-            assert ("forgotten", "c") in {(each.reason, each.identity) for each in field.audited}
+            assert "this data directory has lost acknowledged writes: c acknowledged the log up to entry" in result
+            assert "empty it, and the member will rejoin" in result
+            assert ("forgotten", "c") in {(record.reason, record.identity) for record in field.audited}
             assert load_identity(tmp_path / "c").forgot
             with pytest.raises(StorageError, match="has lost acknowledged writes"):
                 async with field.open("c"):
@@ -242,7 +242,7 @@ async def test_rolled_back_directory_is_rejected_permanently(field: Field, tmp_p
             shutil.rmtree(tmp_path / "c")
             async with field.open("c"):
                 assert await double(client, tmp_path, 3) == 6
-                assert {each.id for each in await client.members()} == set("abc")
+                assert {member.id for member in await client.members()} == set("abc")
 
 
 async def test_graceful_stop_and_restart_update_liveness_immediately(field: Field, tmp_path: Path) -> None:
@@ -256,17 +256,17 @@ async def test_graceful_stop_and_restart_update_liveness_immediately(field: Fiel
                 for name in (follower, leader):
                     await serving[name].stop()
                     field.scopes[name].cancel()
-                    members = {each.id: each for each in await client.members()}
-                    assert {id: each.live for id, each in members.items()} == {id: id != name for id in "abc"}
+                    members = {member.id: member for member in await client.members()}
+                    assert {id: member.live for id, member in members.items()} == {id: id != name for id in "abc"}
                     with pytest.raises(GraftError, match=f"{name} has not joined after 0.5 s: it is down"):
                         await wait_until_ready(client, name, 0.5)
                     await until(lambda name=name: f"{name} has stopped" in field.lines)
                     await until(lambda name=name: not has_owner(str(field.base / name)))
                     last = members[other].match
                     await again.enter_async_context(field.open(name))
-                    found = await wait_until_ready(client, name, 60)
-                    assert found.live
-                    assert found.match >= last > 0
+                    status = await wait_until_ready(client, name, 60)
+                    assert status.live
+                    assert status.match >= last > 0
                     await until(lambda name=name: f"{name} has registered" in field.lines)
                 await until(lambda: sum(" became leader in term " in line for line in field.lines) > 1)
                 assert any(line.startswith(f"following {leader} in term ") for line in field.lines)
@@ -335,8 +335,8 @@ async def test_peer_liveness_is_unknown_without_a_quorum(field: Field) -> None:
             for name in "bc":
                 field.scopes[name].cancel()
             await until(lambda: me.host.driver.leader is None)
-            members = {each.id: each for each in await client.members(stale=True)}
-            assert {id: member_health(each) for id, each in members.items()} == {
+            members = {member.id: member for member in await client.members(stale=True)}
+            assert {id: member_health(member) for id, member in members.items()} == {
                 "a": "live",
                 "b": "unknown",
                 "c": "unknown",
@@ -362,7 +362,7 @@ async def test_follower_reports_peer_progress(field: Field) -> None:
                 seen: list[str] = []
 
                 async def silent() -> bool:
-                    seen.extend(member_health(each) for each in await client.members() if each.id == dead)
+                    seen.extend(member_health(member) for member in await client.members() if member.id == dead)
                     return "silent" in seen
 
                 await until(silent)
@@ -408,7 +408,7 @@ async def test_added_member_joins_with_the_requested_role(field: Field, role: st
                 nursery.start_soon(field.wait_to_be_added, "b", roles)
                 await until(lambda: any("b listens on" in line for line in field.lines))
                 assert (await client.add_member("b", field.address["b"], role)).text == f"b joins as {role}"
-                members = {each.id: each.role for each in await client.members()}
+                members = {member.id: member.role for member in await client.members()}
                 assert (members["b"] == "executor") is (role == "executor")
                 with pytest.raises(UsageError, match=f"b has joined as {role}, not as"):
                     await client.add_member("b", field.address["b"], "voter" if role == "executor" else "executor")
@@ -416,11 +416,11 @@ async def test_added_member_joins_with_the_requested_role(field: Field, role: st
 
 
 async def test_client_can_request_lease_reads(field: Field, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[bool] = []
+    requests: list[bool] = []
     read_index = RaftDriver.read_index
 
     async def noted(self: RaftDriver, *, lease: bool = False, **more: Any) -> int:
-        asked.append(lease)
+        requests.append(lease)
         return await read_index(self, lease=lease, **more)
 
     monkeypatch.setattr(RaftDriver, "read_index", noted)
@@ -429,12 +429,12 @@ async def test_client_can_request_lease_reads(field: Field, tmp_path: Path, monk
             assert serving.member.host.environment.config.lease_reads
             async with field.client("a", read="lease") as client, field.client("a") as other:
                 await client.list()
-                assert True in asked
-                asked.clear()
+                assert True in requests
+                requests.clear()
                 await other.list()
                 await client.list(stale=True)
-    assert True not in asked  # the member itself reads, too, but not by lease
-    assert asked
+    assert True not in requests  # the member itself reads, too, but not by lease
+    assert requests
 
 
 @pytest.mark.parametrize(("role", "roles"), [("voter", ["executor"]), ("executor", ["voter"])])
@@ -446,7 +446,7 @@ async def test_disallowed_role_is_rejected(field: Field, role: str, roles: list[
                 await until(lambda: any("b listens on" in line for line in field.lines))
                 with pytest.raises(UsageError, match=f"b cannot join as {role}: its settings only allow {roles[0]}"):
                     await client.add_member("b", field.address["b"], role)
-                assert [each.id for each in await client.members()] == ["a"]
+                assert [member.id for member in await client.members()] == ["a"]
                 nursery.cancel_scope.cancel()
 
 
@@ -462,7 +462,7 @@ async def test_unjoined_directory_keeps_runs_from_local_use(field: Field, tmp_pa
             old = await embedded.start_run(Start(plan, {"x": 1}, base=tmp_path))
             await embedded.wait(old)
         async with field.open("a"), field.client("a") as client:
-            assert [each.run_id for each in await client.list()] == [old]
+            assert [run.run_id for run in await client.list()] == [old]
 
 
 @pytest.mark.parametrize("died_at", ["adopt", "save_identity"])
@@ -518,20 +518,20 @@ async def test_finalizing_an_upgrade_requires_support_from_all_members(
             async with field.open("b", **to_a):
                 await until(lambda: any("b joined the cluster" in line for line in field.lines))
                 await all_up(client, 2)
-                code, said = await finalize(field, "a")
+                code, output = await finalize(field, "a")
                 assert code == 2
-                assert f"cannot raise the cluster version from {old} to {new}: b supports only version {old}" in said
+                assert f"cannot raise the cluster version from {old} to {new}: b supports only version {old}" in output
                 with pytest.raises(Rejected, match=f"these members do not support version {new}: b"):
                     await client.raise_version(new)
             monkeypatch.setattr(configuration, "VERSION", new)
             async with field.open("b", **to_a):
                 await all_up(client, 2, version=new)
-                code, said = await finalize(field, "b", "--plan")
+                code, output = await finalize(field, "b", "--plan")
                 assert (code, (await client.status()).cluster_version) == (0, old)
-                assert f"version from {old} to {new}, which all members support (a, b)" in said
-                assert "this cannot be undone" in said
-                code, said = await finalize(field, "b")
-                assert (code, said.splitlines()[-1]) == (0, f"the cluster's version is {new}")
+                assert f"version from {old} to {new}, which all members support (a, b)" in output
+                assert "this cannot be undone" in output
+                code, output = await finalize(field, "b")
+                assert (code, output.splitlines()[-1]) == (0, f"the cluster's version is {new}")
                 assert (await client.status()).cluster_version == new
                 assert "nothing to do" in (await finalize(field, "a"))[1]
             monkeypatch.setattr(configuration, "VERSION", old)
@@ -554,6 +554,6 @@ async def all_up(client: Client, count: int, *, version: int = 0) -> None:
 
     async def up() -> bool:
         members = await client.members()
-        return len(members) == count and all(each.live and each.version >= version for each in members)
+        return len(members) == count and all(member.live and member.version >= version for member in members)
 
     await until(up)

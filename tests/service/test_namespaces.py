@@ -61,7 +61,7 @@ async def test_retention_spares_a_flow_of_the_same_name(tmp_path):
         await Pruner(engine.host).prune()
         assert engine.run_ids() == ["team^c", "b", "a"]
         query = RunQuery(name="f", where=("compare", ("var", "name"), (("==", ("const", "f")),)))
-        assert [[found.run_id async for found in s.find(query)] for s in (default, team)] == [["b", "a"], ["c"]]
+        assert [[summary.run_id async for summary in s.find(query)] for s in (default, team)] == [["b", "a"], ["c"]]
         with pytest.raises(UnknownRun):
             await team.get("a")
         with pytest.raises(UsageError, match="outside the namespace default"):

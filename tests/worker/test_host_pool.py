@@ -172,10 +172,10 @@ async def holding_the_gil(bench: Bench) -> AsyncIterator[Pending]:
     """Hang one host for the duration of the block, and check that its step then succeeds."""
     with (bench.base / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        holder = await begun(bench, "hold_until_unlocked", lock=lock.name)
-        yield holder
-        assert holder.outcome is None
-    assert await value(holder) == "held"
+        owner = await begun(bench, "hold_until_unlocked", lock=lock.name)
+        yield owner
+        assert owner.outcome is None
+    assert await value(owner) == "held"
 
 
 def reason(outcome: Outcome) -> str:
@@ -232,11 +232,11 @@ async def test_a_step_that_holds_the_gil_disturbs_neither_the_member_nor_other_h
 async def test_hung_host_gets_no_attempts_until_it_responds(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1, hang_seconds=0.1) as bench:
         (host,) = hosted(bench)._hosts
-        async with holding_the_gil(bench) as holder:
+        async with holding_the_gil(bench) as owner:
             await until(lambda: not host.is_responsive(trio.current_time(), 0.1))
             later = [begin(bench, "add", a=1, b=1) for _ in range(5)]
-            assert [attempt.assignment for attempt in host.attempts.values()] == [holder.assignment]
-        assert [await value(each) for each in later] == [2] * 5
+            assert [attempt.assignment for attempt in host.attempts.values()] == [owner.assignment]
+        assert [await value(item) for item in later] == [2] * 5
 
 
 @with_limits({"hosts.process.ACCEPT_SECONDS": ACCEPT_SECONDS})
@@ -342,9 +342,9 @@ async def test_hosts_run_as_the_configured_user_and_group(tmp_path: Path) -> Non
 async def test_death_of_the_guardian(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1) as bench:
         pending = await begun(bench, "nap")
-        guardian, (host,) = hosted(bench).guardian_pid, hosted(bench).host_pids
-        assert guardian is not None
-        os.kill(guardian, signal.SIGKILL)
+        supervisor, (host,) = hosted(bench).guardian_pid, hosted(bench).host_pids
+        assert supervisor is not None
+        os.kill(supervisor, signal.SIGKILL)
         assert (await pending.wait()).status == "lost"
         assert await value(begin(bench, "add", a=1, b=2)) == 3
         assert hosted(bench).host_pids != [host]
@@ -477,10 +477,10 @@ async def test_the_environment_is_scrubbed(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setenv("LC_TIME", "C")
     passed = {"pass_environment": ("STEP_*", "GRAFT_*"), "environment": {"COLOUR": "green"}}
     async with hosts(tmp_path, 1, **passed) as bench:
-        found = await value(begin(bench, "environment"))
+        environment = await value(begin(bench, "environment"))
         listing = json.loads((await bench.run("env")).value or b"")
-    assert (found["STEP_TOKEN"], found["COLOUR"], found["LC_TIME"]) == ("for steps", "green", "C")
-    for names in (found.keys(), {line.partition("=")[0] for line in listing.splitlines()}):
+    assert (environment["STEP_TOKEN"], environment["COLOUR"], environment["LC_TIME"]) == ("for steps", "green", "C")
+    for names in (environment.keys(), {line.partition("=")[0] for line in listing.splitlines()}):
         assert "PASSPHRASE_OF_THE_MEMBER" not in names
         assert "GRAFT_SECURITY__KEY_FILE" not in names
 
@@ -496,7 +496,7 @@ async def test_secrets_are_resolved_in_the_host(tmp_path: Path) -> None:
 
 
 async def test_present_and_absent_values_reach_the_host(tmp_path: Path) -> None:
-    def look(name: str) -> Any:
+    def resolve(name: str) -> Any:
         if name == "b.out":
             raise AbsentValue("it was skipped, so it has no result")
         return {"a.out": {"n": 20}, "item": "x", "index": 7}[name]
@@ -506,7 +506,7 @@ async def test_present_and_absent_values_reach_the_host(tmp_path: Path) -> None:
 
     total, absent = ("attr", ("var", "a.out"), "n"), ("var", "b.out")
     async with hosts(tmp_path, 1) as bench:
-        bench.values = type("Values", (dict,), {"__getitem__": lambda _, name: look(name)})()
+        bench.values = type("Values", (dict,), {"__getitem__": lambda _, name: resolve(name)})()
         assert await value(bench.start(bench.assign(add(("call", "default", (absent, ("const", 1)), ()))))) == 21
         outcome = await bench.do(add(absent))
         assert outcome.error is not None
@@ -547,8 +547,8 @@ async def test_host_holding_the_gil_does_not_block_shutdown(tmp_path: Path) -> N
     (tmp_path / "hosted_steps.py").write_text(STEPS)
     async with open_hosted_worker(HostSettings(worker, hosts=1, environment={"MARKER": marker})) as hosted:
         await begun(Bench(hosted, tmp_path), "hold", seconds=300)
-        began = time.monotonic()
-    assert time.monotonic() - began < DEFAULT_TIMEOUT_SECONDS, "the step holds it for 300 s"
+        started = time.monotonic()
+    assert time.monotonic() - started < DEFAULT_TIMEOUT_SECONDS, "the step holds it for 300 s"
     assert marked(marker) == {}
 
 

@@ -79,7 +79,7 @@ def read_outcome(outcome, a):
 # To a host
 
 
-@given(st.dictionaries(TEXTS, VALUES, max_size=4), st.binary(max_size=12).filter(lambda each: b"\0" not in each))
+@given(st.dictionaries(TEXTS, VALUES, max_size=4), st.binary(max_size=12).filter(lambda value: b"\0" not in value))
 def test_attempt_round_trip(values: dict[str, Any], base: bytes) -> None:
     sent = assignment(values.__getitem__, base=Path(os.fsdecode(base)))
     message = read(wire.start_frame(9, 5, tuple(values), sent, 12.5), wire.FROM_MEMBER)
@@ -230,9 +230,9 @@ def test_malformed_cache_keys(key: Any, source: Any) -> None:
 
 
 def test_artifacts_are_validated() -> None:
-    kept = msgspec.json.encode([stored_file("a", 1, "0" * 64)])
-    outcome = read_outcome(make_outcome(artifacts=kept), assignment())
-    assert outcome.artifacts == kept
+    encoded = msgspec.json.encode([stored_file("a", 1, "0" * 64)])
+    outcome = read_outcome(make_outcome(artifacts=encoded), assignment())
+    assert outcome.artifacts == encoded
     for artifacts in (b"[", b"{}", b"[1]", "[]", msgspec.json.encode([stored_file("a", 1, "../x")])):
         with pytest.raises(wire.ProtocolError, match=r"malformed.*artifacts"):
             read_outcome(make_outcome(artifacts=artifacts), assignment())
@@ -277,9 +277,9 @@ def test_frames_survive_arbitrary_chunking(messages: list[list[Any]], data: st.D
     cuts = sorted(data.draw(st.lists(st.integers(0, len(whole)), max_size=6)))
     frames = wire.FrameReader(msgspec.msgpack.Decoder())
     got = [
-        each
+        message
         for start, end in zip([0, *cuts], [*cuts, len(whole)], strict=True)
-        for each in frames.feed(whole[start:end])
+        for message in frames.feed(whole[start:end])
     ]
     assert got == messages
 
@@ -299,22 +299,22 @@ HOST_MESSAGES = st.lists(
 
 
 @given(HOST_MESSAGES)
-def test_arbitrary_host_messages_never_drop_or_duplicate_an_attempt(said: list[tuple[Any, ...]]) -> None:
+def test_arbitrary_host_messages_never_drop_or_duplicate_an_attempt(messages: list[tuple[Any, ...]]) -> None:
     """Each message is either accepted or causes the host to be abandoned."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.setblocking(False)
         host = HostProcess(ours, SupervisedProcess(None, 1, "tag"))  # type: ignore[arg-type]
-        ended: list[HostedAttempt] = []
-        host.on_settled = lambda flight, _: ended.append(flight)
-        host.on_returned = ended.extend
+        finished: list[HostedAttempt] = []
+        host.on_settled = lambda flight, _: finished.append(flight)
+        host.on_returned = finished.extend
         flights = [HostedAttempt(assignment(), lambda _, __: None) for _ in range(3)]
         for flight in flights:
             host.start(flight)
-        for message in said:
+        for message in messages:
             host._feed(wire.frame(message))
-        assert len({id(flight) for flight in ended}) == len(ended)
-        assert {*map(id, ended), *map(id, host.attempts.values())} == set(map(id, flights))
+        assert len({id(flight) for flight in finished}) == len(finished)
+        assert {*map(id, finished), *map(id, host.attempts.values())} == set(map(id, flights))
 
 
 async def test_reclaim_preserves_read_order() -> None:
@@ -323,8 +323,8 @@ async def test_reclaim_preserves_read_order() -> None:
     with ours, theirs:
         ours.setblocking(False)
         host = HostProcess(ours, SupervisedProcess(None, 1, "tag"))  # type: ignore[arg-type]
-        ended: list[HostedAttempt] = []
-        host.on_settled = lambda flight, _: ended.append(flight)
+        finished: list[HostedAttempt] = []
+        host.on_settled = lambda flight, _: finished.append(flight)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host._read)
             host.start(HostedAttempt(assignment(), lambda _, __: None))  # never accepted, so it can be reclaimed
@@ -332,11 +332,11 @@ async def test_reclaim_preserves_read_order() -> None:
                 host.start(HostedAttempt(assignment(), lambda _, __: None))
                 data = wire.frame(wire.Accepted([number])) + wire.settled_frame(number, Outcome("succeeded", b"1"))
                 cut = number % len(data)
-                for piece in (data[:cut], data[cut:]):
-                    theirs.send(piece)
+                for chunk in (data[:cut], data[cut:]):
+                    theirs.send(chunk)
                     await trio.lowlevel.checkpoint()
                     host.reclaim()
                     assert host.down_reason is None
-            while len(ended) < 2000:
+            while len(finished) < 2000:
                 await trio.lowlevel.checkpoint()
             nursery.cancel_scope.cancel()

@@ -79,7 +79,7 @@ async def test_cancel_kills_an_endless_loop_and_its_children(bench: Bench, monke
     pending = start_step(bench, "steps:spin", isolation="process", base=str(bench.base))
     other = start_step(bench, "steps:children", isolation="process", base=str(bench.base), seconds=321)
     await until(lambda: bench.log() == ["out spinning"] and (bench.base / "ready").exists())
-    await until(lambda: any("sleep 321" in each for each in marked(marker).values()))
+    await until(lambda: any("sleep 321" in process for process in marked(marker).values()))
     pending.cancel()
     other.cancel()
     assert (await pending.wait()).status == "cancelled"

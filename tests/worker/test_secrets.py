@@ -44,7 +44,7 @@ async def test_redacted_in_errors(bench: Bench, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize(
-    ("secret", "why"),
+    ("secret", "reason"),
     [
         (
             DeclaredSecret("A", "env", "NO_SUCH_VARIABLE"),
@@ -55,14 +55,14 @@ async def test_redacted_in_errors(bench: Bench, monkeypatch: pytest.MonkeyPatch)
         (DeclaredSecret("A", "file", "binary"), "the file {base}/binary is not UTF-8 text"),
     ],
 )
-async def test_missing(bench: Bench, secret: DeclaredSecret, why: str) -> None:
+async def test_missing(bench: Bench, secret: DeclaredSecret, reason: str) -> None:
     (bench.base / "binary").write_bytes(b"\xff\xfe")
     bench.secrets["A"] = secret
     env = ("dict", (("const", "X"), ("var", "secrets.A")))
     outcome = await bench.do(RunAction("echo $X", env=env))
     assert outcome.error is not None
     assert (outcome.error.type, outcome.error.title) == ("expression", "the secret A is not available")
-    assert outcome.error.detail == why.format(base=bench.base)
+    assert outcome.error.detail == reason.format(base=bench.base)
     assert (await bench.run("true")).status == "succeeded", "a step that does not read it is not concerned"
 
 

@@ -22,15 +22,7 @@ from attrs import define, evolve
 from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
-from graft.engine.commands import (
-    CACHE_DEPENDENCIES_SINCE,
-    OUTCOMES_SINCE,
-    AttemptSettled,
-    Command,
-    SucceedAttempts,
-    Success,
-    as_settled,
-)
+from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
@@ -278,7 +270,7 @@ class Attempts:
 
     def _with_needed_keys(self, assignment: Assignment, outcome: Outcome, version: int) -> Outcome:
         """Complete the dependencies of a result to cache. An older cluster cannot store those, so it is not cached."""
-        if version < CACHE_DEPENDENCIES_SINCE:
+        if version < AttemptSettled.field_versions["dependencies"]:
             return replace(
                 outcome, cache_key=() if outcome.dependencies else outcome.cache_key, dependencies=(), key_digest=0
             )

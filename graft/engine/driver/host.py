@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, RunEnded, RunRemoved, StartAttempt
 from graft.engine.commands import (
     CLUSTER_VERSION,
-    SINCE,
     Command,
     ConfirmStopped,
     RegisterMember,
@@ -213,7 +212,7 @@ class Host:
             orchestrator.paths,
         )
         self.attempts = orchestrator.attempts
-        self.attempts.may_batch = lambda: self.driver.version >= SINCE[SucceedAttempts]
+        self.attempts.may_batch = lambda: self.driver.version >= SucceedAttempts.since_version
         self.blob_owners = BlobOwners(self.view, lambda command: self.submitter.request(command), self.stamp)
         self.large_decisions = (
             None if site.blobs is None else LargeDecisions(orchestrator, site.blobs, self.blob_owners)
@@ -320,7 +319,9 @@ class Host:
     def registration(self) -> RegisterMember:
         command = self.orchestrator.registration(self.driver.version)
         is_standalone = self.job_runner is not None and len(self.driver.configuration.members) == 1
-        if is_standalone and self.driver.version >= SINCE[ReportJobs]:  # local commands bring their own executors
+        if (
+            is_standalone and self.driver.version >= ReportJobs.since_version
+        ):  # local commands bring their own executors
             return replace(command, executors=(ANY_EXECUTOR,))
         return command
 

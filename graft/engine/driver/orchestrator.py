@@ -33,10 +33,6 @@ from graft.engine import (
 )
 from graft.engine.commands import (
     CLUSTER_VERSION,
-    HOST_FAILURE_SINCE,
-    REGIONS_SINCE,
-    RESOURCES_SINCE,
-    SINCE,
     AnnounceLeader,
     Command,
     ConfirmStopped,
@@ -200,20 +196,22 @@ class Orchestrator:
         return RegisterMember(
             self.member,
             self.attempts.incarnation,
-            (("*", 0),) if self.host_failure and version < HOST_FAILURE_SINCE else offer.slots,
+            (("*", 0),)
+            if self.host_failure and version < RegisterMember.field_versions["host_failure"]
+            else offer.slots,
             offer.address,
             tuple(sorted(offer.labels.items())),
             offer.node_types,
             offer.zone,
             offer.version,
             rules_for(version),
-            tuple(sorted(offer.resources.items())) if version >= RESOURCES_SINCE else (),
-            self.origin if version >= SINCE[ConfirmStopped] else "",
-            offer.executors if version >= SINCE[ReportJobs] else (),
-            offer.region if version >= REGIONS_SINCE else "",
-            offer.hourly_cost if version >= REGIONS_SINCE else 0,
-            offer.leader_region if version >= REGIONS_SINCE else "",
-            self.host_failure if version >= HOST_FAILURE_SINCE else "",
+            tuple(sorted(offer.resources.items())) if version >= RegisterMember.field_versions["resources"] else (),
+            self.origin if version >= ConfirmStopped.since_version else "",
+            offer.executors if version >= ReportJobs.since_version else (),
+            offer.region if version >= RegisterMember.field_versions["region"] else "",
+            offer.hourly_cost if version >= RegisterMember.field_versions["region"] else 0,
+            offer.leader_region if version >= RegisterMember.field_versions["region"] else "",
+            self.host_failure if version >= RegisterMember.field_versions["host_failure"] else "",
             **self.time.stamp(),
         )
 

@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from graft.config.settings import ROLES
-from graft.engine.commands import SINCE, DrainMember, SetStandbys
+from graft.engine.commands import DrainMember, SetStandbys
 from graft.engine.driver.host import Host
 from graft.errors import NoQuorum, Rejected, UsageError, too_old
 from graft.member.cluster.failover import scheduler_update
@@ -199,8 +199,8 @@ class MembershipChanges:
         await self.update_standbys()
 
     def _check_version(self, role: str) -> None:
-        if role == "standby" and self._host.driver.version < SINCE[SetStandbys]:
-            raise too_old(self._host.driver.version, SINCE[SetStandbys])
+        if role == "standby" and self._host.driver.version < SetStandbys.since_version:
+            raise too_old(self._host.driver.version, SetStandbys.since_version)
 
     async def update_standbys(self) -> None:
         """Bring the scheduler's set of standbys in line with the Raft configuration, as the leader."""

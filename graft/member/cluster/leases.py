@@ -29,7 +29,7 @@ import msgspec
 from attrs import Factory, define, evolve, frozen
 
 from graft.engine import Applied
-from graft.engine.commands import SINCE, ConfirmStopped, MemberDown
+from graft.engine.commands import ConfirmStopped, MemberDown
 from graft.errors import Rejected
 from graft.interfaces import Clock
 from graft.member.cluster.lease_times import RENEWAL, LeaseTimes
@@ -98,7 +98,7 @@ class Lease:
         """Return whether the lease is valid and the local state is at least as recent as its last renewal."""
         is_leased = self._clock.monotonic() < self._until and self._host.driver.applied >= self._commit
         # A registration from before the version was raised has no origin, so lost attempts would not be tracked.
-        return is_leased and (self._has_origin() or self._host.driver.version < SINCE[ConfirmStopped])
+        return is_leased and (self._has_origin() or self._host.driver.version < ConfirmStopped.since_version)
 
     def _has_origin(self) -> bool:
         record = self._host.engine.state.members.get(self._host.member)

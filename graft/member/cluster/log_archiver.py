@@ -17,7 +17,7 @@ import trio
 from attrs import define
 
 from graft.engine import Happened
-from graft.engine.commands import SINCE, AddLogChunks
+from graft.engine.commands import AddLogChunks
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.errors import GraftError
@@ -65,7 +65,7 @@ class LogArchiver(MemberObserver):
 
     @property
     def _is_supported(self) -> bool:
-        return self._host.driver.version >= SINCE[AddLogChunks]
+        return self._host.driver.version >= AddLogChunks.since_version
 
     def run_changed(self, batch: Happened) -> None:
         self._changed[batch.run_id] = None

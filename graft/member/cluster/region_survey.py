@@ -16,7 +16,7 @@ import trio
 
 from graft.api.blob_fetch import Fetch, fetch_all
 from graft.api.membership import RegionReport
-from graft.engine.commands import REGIONS_SINCE
+from graft.engine.commands import RegisterMember
 from graft.engine.driver.host import Host
 from graft.errors import Rejected, StorageError
 from graft.member.cluster.leader_region import majority_preference, preferences, preferred_region, roles_in
@@ -120,9 +120,11 @@ class RegionSurvey:
 def region_warnings(host: Host) -> Iterator[str]:
     """Yield a warning for each region setting that has no effect."""
     offer, configuration, members = host.orchestrator.offer, host.driver.configuration, host.engine.state.members
-    if host.driver.version < REGIONS_SINCE and (offer.region or offer.hourly_cost or offer.leader_region):
+    if host.driver.version < RegisterMember.field_versions["region"] and (
+        offer.region or offer.hourly_cost or offer.leader_region
+    ):
         yield (
-            f"regions and hourly costs are ignored before cluster version {REGIONS_SINCE}: "
+            f"regions and hourly costs are ignored before cluster version {RegisterMember.field_versions['region']}: "
             "upgrade all members, then run `graft member finalize-upgrade`"
         )
     region = majority_preference(configuration, members)

@@ -16,7 +16,7 @@ import trio
 from attrs import evolve, frozen
 
 from graft.config import Settings
-from graft.engine.commands import SINCE, ForceFailover
+from graft.engine.commands import ForceFailover
 from graft.engine.driver.host import Host
 from graft.errors import GraftError, Unreachable, UsageError, too_old
 from graft.member.server import configuration
@@ -109,8 +109,8 @@ def _check_member(settings: Settings, regions: Collection[str], identity: Direct
         raise UsageError(f"{host.member} does not have a full copy of the cluster's data", hint="use another standby")
     if host.driver.identity.sole and not identity.promoting_from:
         raise UsageError(f"{host.member} is already the only voter", hint="start it with `graft serve`")
-    if host.driver.version < SINCE[ForceFailover]:
-        raise too_old(host.driver.version, SINCE[ForceFailover])
+    if host.driver.version < ForceFailover.since_version:
+        raise too_old(host.driver.version, ForceFailover.since_version)
 
 
 async def _check_primary_is_down(

@@ -16,7 +16,7 @@ import trio
 from attrs import evolve, frozen
 
 from graft import raft
-from graft.engine.commands import CLUSTER_VERSION, SINCE, ForceFailover
+from graft.engine.commands import CLUSTER_VERSION, ForceFailover
 from graft.engine.driver.environment import MemberEnvironment, Offer
 from graft.engine.driver.host import Host
 from graft.errors import Rejected, UsageError
@@ -198,9 +198,9 @@ async def become_sole_member(host: Host, others: Collection[str], *, should_prot
             await driver.read_index()
             last_entry_time = host.engine.state.meta.clock
             if should_protect:
-                if driver.version < SINCE[ForceFailover]:
+                if driver.version < ForceFailover.since_version:
                     await remove_others()
-                    await driver.raise_version(SINCE[ForceFailover])
+                    await driver.raise_version(ForceFailover.since_version)
                 host.orchestrator.time.begin_term()
                 await host.propose(ForceFailover(**host.stamp()))
             await remove_others()

@@ -23,7 +23,7 @@ import msgspec
 from attrs import evolve, frozen
 
 from graft.engine import Engine
-from graft.engine.commands import SINCE, ForceFailover
+from graft.engine.commands import ForceFailover
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.view import StateView
@@ -173,7 +173,7 @@ def _restore_state(
     store = open_store(staging, command="graft restore")
     runs, index, version = 0, header["applied"], header["version"]
     if not is_current:
-        index, version = index + 1, max(version, SINCE[ForceFailover])
+        index, version = index + 1, max(version, ForceFailover.since_version)
     try:
         for chunk in chunks:
             runs += sum(table == "runs" for table, _, _ in chunk)

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 import trio
 
-from graft.engine.commands import SINCE, AppendAudit
+from graft.engine.commands import AppendAudit
 from graft.engine.driver.host import Host
 from graft.engine.records import CHAINS, CHANGES, DENIALS
 from graft.errors import GraftError, NoQuorum, Rejected
@@ -98,7 +98,7 @@ class AuditTrail:
 
     @property
     def _is_replicating(self) -> bool:
-        return self._host is not None and self._host.driver.version >= SINCE[AppendAudit]
+        return self._host is not None and self._host.driver.version >= AppendAudit.since_version
 
     async def commit(self, records: Sequence[AuditRecord]) -> None:
         """Append records to the chain of changes, and wait until they are replicated if the cluster version allows it.

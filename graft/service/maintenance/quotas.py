@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from graft.engine.commands import SINCE, SetQuota
+from graft.engine.commands import SetQuota
 from graft.engine.driver.host import Host
 from graft.engine.records import Quota
 from graft.engine.registries import quotas
@@ -47,7 +47,7 @@ class Quotas:
         """Keep the replicated quotas current while this member is the leader. Raises Rejected."""
         while self.configured or self._host.engine.state.quotas:
             started_at = trio.current_time()
-            if self._host.driver.version >= SINCE[SetQuota]:
+            if self._host.driver.version >= SetQuota.since_version:
                 with suppress(StorageError):  # retried on the next pass
                     await self._reconcile()
             await trio.sleep(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at)))

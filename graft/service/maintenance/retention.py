@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from graft.engine.commands import SINCE, RemoveRuns
+from graft.engine.commands import RemoveRuns
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.view import RunHead, StateView
@@ -82,7 +82,7 @@ class Pruner(MemberObserver):
         rules = {
             name: RunRetention(policy.keep, policy.age_ms) for name, policy in host.engine.state.retentions.items()
         }
-        if (not rules and self.default == KEEP_ALL) or host.driver.version < SINCE[RemoveRuns]:
+        if (not rules and self.default == KEEP_ALL) or host.driver.version < RemoveRuns.since_version:
             return
         now, newer, expired = host.orchestrator.time.clock(), Counter[tuple[str, bool]](), list[RunHead]()
         self._retained = 0

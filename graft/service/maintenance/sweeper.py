@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from graft.engine.commands import FIELDS_SINCE, DropPlans, ForgetResults, SweepRun
+from graft.engine.commands import DropPlans, ForgetResults, SweepRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE
@@ -146,7 +146,9 @@ class Sweeper(MemberObserver):
                 return
         unused = {key.hex() for key, _ in host.view.scan("plans")} - used
         unused_flows = tuple(sorted(host.engine.state.retentions.keys() - flows))
-        unused_pools = await self._unused_pools(used) if host.driver.version >= FIELDS_SINCE else ()
+        unused_pools = (
+            await self._unused_pools(used) if host.driver.version >= DropPlans.field_versions["unused_pools"] else ()
+        )
         if unused or unused_pools or unused_flows:
             plans = tuple(sorted(unused))
             command = DropPlans(plans, next_run, unused_pools, unused_flows, **host.stamp())

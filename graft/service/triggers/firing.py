@@ -13,7 +13,7 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from graft.api.validation import validate_values
-from graft.engine.commands import SINCE, AppendAudit, FireTrigger, ReportTrigger, StartRun, UpdateReceipts
+from graft.engine.commands import AppendAudit, FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.reasons import display_reason, plain_reason
@@ -158,7 +158,7 @@ class ActiveTrigger:
             raise
         except GraftError as error:
             return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
-        record = START_RECORDER.get() if self.host.driver.version >= SINCE[AppendAudit] else None
+        record = START_RECORDER.get() if self.host.driver.version >= AppendAudit.since_version else None
         return command(STARTED, "", run_id, params, key, record(run_id) if record else None, event.may_repeat)
 
     async def _is_wanted(self, event: Event) -> bool:

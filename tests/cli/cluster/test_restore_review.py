@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from graft.engine.commands import SINCE, ForceFailover
+from graft.engine.commands import ForceFailover
 from graft.engine.driver.state.view import StateView
 from graft.member.embedded.engine import open_embedded
 from graft.member.embedded.socket import open_socket
@@ -142,7 +142,10 @@ def test_a_backup_of_an_earlier_release_is_protected_at_a_version_that_supports_
     unpack_fixture(release, tmp_path)
     assert restore(tmp_path / "backup", tmp_path / "new").protection.live_runs == 2
     with closing(open_reader(tmp_path / "new")) as store:
-        assert (StateView(store).meta().failovers, version_at(store, store.applied())) == (1, SINCE[ForceFailover])
+        assert (StateView(store).meta().failovers, version_at(store, store.applied())) == (
+            1,
+            ForceFailover.since_version,
+        )
 
 
 def test_a_restore_that_stops_before_the_protection_leaves_no_directory(graft, back_up, monkeypatch, tmp_path):

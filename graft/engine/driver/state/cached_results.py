@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 from graft.api.resources import CachedView
 from graft.engine import Engine
-from graft.engine.commands import CACHE_DEPENDENCIES_SINCE, rules_for
+from graft.engine.commands import AttemptSettled, rules_for
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
@@ -37,7 +37,7 @@ NEEDS: Final = "needs:"
 """The prefix of these entries among the dependencies of a cached result."""
 
 MAX_POSITIONS: Final = 1024
-_RULES: Final = rules_for(CACHE_DEPENDENCIES_SINCE)
+_RULES: Final = rules_for(AttemptSettled.field_versions["dependencies"])
 
 DELETE_BATCH_SIZE: Final = 200  # per command
 MAX_COMPARED: Final = 1000  # cached results examined to explain a miss
