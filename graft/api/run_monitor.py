@@ -41,12 +41,13 @@ class RunMonitor:
     def __init__(self, reader: RunReader, watch: Callable[[str], Awaitable[object]], nursery: trio.Nursery) -> None:
         self._reader, self._watch, self._nursery = reader, watch, nursery
         self._lasting, self._brief = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_WATCHES)
-        self._waits: set[_Wait] = set()
+        self._waits: dict[_Wait, None] = {}  # in order of arrival
         self._is_polling = False
 
     async def wait(self, run_id: str, waiting: str | None = None) -> RunSummary | None:
         """Return the run once its `waiting` differs from the given one, or None once it has finished or is gone."""
-        self._waits.add(wait := _Wait(run_id, waiting))
+        wait = _Wait(run_id, waiting)
+        self._waits[wait] = None
         if not self._is_polling:
             self._is_polling = True
             self._nursery.start_soon(self._poll)
@@ -58,7 +59,7 @@ class RunMonitor:
                         return None
                 await self._watch_with(self._lasting, wait)
         finally:
-            self._waits.discard(wait)
+            del self._waits[wait]
         if isinstance(wait.outcome, Exception):
             raise copy.copy(wait.outcome)  # a shared instance would collect the tracebacks of all waits
         return wait.outcome

@@ -205,6 +205,10 @@ class ArtifactView:
     mode: int | None = None
 
 
+BLOCKING_KINDS: Final = ("doubt", "parked")
+"""The kinds of inbox items that are failures, and not part of the flow."""
+
+
 @frozen
 class InboxItem:
     """A step, run, schedule or trigger that is waiting for a user.

@@ -78,7 +78,7 @@ class _Engine:
         self._runs: dict[str, None] = {}  # see `Session`
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
-        self._connections: set[_Connection] = set()
+        self._connections: list[_Connection] = []
         self._used_at, self._idle_seconds = time.monotonic(), IDLE_SECONDS
         self._answered = 0
         self._directory: int | None = None
@@ -132,7 +132,7 @@ class _Engine:
                 async with trio.open_nursery() as calls:
                     async for fd in self._backlog:
                         self._check_directory()
-                        self._connections.add(connection := _Connection(fd, self._notices))
+                        self._connections.append(connection := _Connection(fd, self._notices))
                         calls.start_soon(self._serve_connection, session, connection)
                     for connection in self._connections:
                         connection.stop_reading()
@@ -196,7 +196,7 @@ class _Engine:
                     scope.cancel()
         finally:
             connection.socket.close()
-            self._connections.discard(connection)
+            self._connections.remove(connection)
             self._used_at = time.monotonic()
 
     async def _handle(self, session: Session, reply: Reply, payload: bytes, wait_scope: trio.CancelScope) -> None:

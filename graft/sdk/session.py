@@ -22,7 +22,7 @@ from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Ret
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
-from graft.api.runs import END_CURSOR, EventView, InboxItem, RunSummary, RunView
+from graft.api.runs import BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Start
 from graft.app.data_directory import find_step
@@ -411,4 +411,4 @@ class Session:
                 await reply("notice", f"run {run_id} is waiting: {waiting}")
 
     async def _blocked_runs(self) -> dict[str, InboxItem]:
-        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in ("doubt", "parked")}
+        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in BLOCKING_KINDS}

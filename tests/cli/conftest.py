@@ -82,8 +82,8 @@ def build_clock(monkeypatch: pytest.MonkeyPatch) -> str:
     Returns the statement that imports it as `clock`. Time passes only when the flow adds to `clock.now`.
     """
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr("graft_dsl.python.time_limits.time", clock)
-    return "from graft_dsl.python.time_limits import time as clock"
+    monkeypatch.setattr("graft_dsl.python.builder.time", clock)
+    return "from graft_dsl.python.builder import time as clock"
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from graft.engine.commands import RegisterPlan, SetStandbys, StartRun
 from graft.engine.driver.environment import Offer
 from graft.errors import UsageError
 from graft.plan import encode
-from graft.sim.engine.affinity_trials import draw_with_affinity
 from graft.sim.engine.runner import check_replay, run_trial, run_world
+from graft.sim.engine.trial import draw_with_affinity
 from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, edit, planted
 from graft_dsl import compile_text

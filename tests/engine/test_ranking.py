@@ -11,10 +11,8 @@ from graft.plan import Node
 from graft.plan.actions import ValueAction
 from graft.plan.spilled import blob_reference
 from graft.service.queries.run_views import describe_placement
-from graft.sim.engine.affinity_trials import draw_with_affinity
-from graft.sim.engine.ranking_world import RankingWorld
-from graft.sim.engine.runner import check_replay, run_world
-from graft.sim.engine.trial import draw
+from graft.sim.engine.runner import RankingWorld, check_replay, run_world
+from graft.sim.engine.trial import draw, draw_with_affinity
 from tests.engine.test_affinity import plan
 from tests.support.engines import EngineHarness, ForEach, GroupAction, flow, group, task
 from tests.support.matrices import sizes

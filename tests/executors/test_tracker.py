@@ -11,8 +11,7 @@ from graft.executors.layout import outcome_name, request_name
 from graft.executors.tracking.driver import open_tracker
 from graft.executors.tracking.records import TrackerConfig
 from graft.sim.executors.conditions import Conditions
-from graft.sim.executors.engine import SimulatedExecutor
-from graft.sim.executors.store import SimulatedJobStore
+from graft.sim.executors.engine import SimulatedExecutor, SimulatedJobStore
 from tests.support.waiting import pause
 
 pytestmark = pytest.mark.pure

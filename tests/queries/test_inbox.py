@@ -73,3 +73,12 @@ def test_unplaceable_steps_are_listed_once_for_each_reason_until_a_member_joins(
     assert all(text in first.ask for text in ("gpu", "also 1 other step", "start a member", "`graft cancel`"))
     driven.register("b", labels=(("gpu", "a100"),))
     assert [item.path for item in reader_of(driven).inbox()] == ["third"]
+
+
+def test_a_full_inbox_keeps_the_uncertain_steps():
+    driven = lost(undo=REFUND)
+    deny(driven)
+    (uncertain,) = reader_of(driven).inbox()
+    driven.start(flow(Node("pay", PythonAction("shop:pay"), runs_on=(("gpu", "*"),))), "a")
+    assert [item.run_id for item in reader_of(driven).inbox()] == ["a", "r"]
+    assert reader_of(driven).inbox(limit=1) == [uncertain]

@@ -10,11 +10,11 @@ from graft.plan.actions import PythonAction, RunAction
 from graft.sim.__main__ import main
 from graft.sim.engine import runner as playing
 from graft.sim.engine.bugs import BUGS, find_bug
+from graft.sim.engine.command import shrink_trial
 from graft.sim.engine.harness import EngineHarness
 from graft.sim.engine.injectors import INJECTORS
 from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.runner import run_trial
-from graft.sim.engine.shrinking import shrink_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, loads
 from graft.sim.engine.world import EngineWorld
 from graft.sim.raft.bugbank.mutation import Bug, planted

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from graft.engine import steps
-from graft.sim.engine.affinity_trials import draw_with_placement
 from graft.sim.engine.command import main
-from graft.sim.engine.trial import loads
+from graft.sim.engine.trial import draw_with_placement, loads
 from graft.sim.flow.sweep import run_seeds
 from tests.sim.test_capacity import SECOND, simulate_runs
 from tests.sim.test_flows import written

@@ -6,29 +6,172 @@ https://docs.github.com/en/actions/reference/workflows-and-actions/workflow-synt
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import product
 from math import prod
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NotRequired, TypedDict, TypeVar
 
+import msgspec
 from attrs import define, evolve, field
 
+from graft.errors import UsageError
 from graft.expressions.trees import is_plain, node_text
+from graft.plan.quantities import MAX_INT64, MIN_INT64
 from graft_dsl.grammar.keys import keys_of
 from graft_dsl.grammar.names import flow_name, sanitize_name, unique_name
 from graft_dsl.importers.draft import MARK, Draft, Path, todo
 from graft_dsl.importers.github_expressions import Untranslatable, VariableResolver, parse_operand, translate_expression
-from graft_dsl.importers.github_jobs import contain_failures, flag_shared_workspace
 from graft_dsl.importers.github_operands import Operand, as_value, literal, one_of, printable
 from graft_dsl.importers.github_scripts import (
     expansion_problem,
     is_command_position,
     is_shell_syntax,
     leaves_background_process,
+    may_write_files,
 )
-from graft_dsl.importers.github_workflow import check_shape
 from graft_dsl.importers.validation import replace_invalid_parts
 from graft_dsl.reader.matrix import MAX_COMBINATIONS
+
+# Emulation of GitHub's job isolation: a failure skips only dependent jobs, and each job has its own workspace.
+
+Table = dict[str, Any]
+
+
+def contain_failures(document: Table) -> None:
+    """Let independent jobs finish after one has failed, and fail the run at the end."""
+    jobs: dict[str, Table] = document["nodes"]
+    ancestors = {name: _ancestors(name, jobs) for name in jobs}
+    working = [name for name, job in jobs.items() if any("value" not in step for step in _steps(job))]
+    contained = [
+        name
+        for name in working
+        if _can_fail(jobs[name])
+        and any(other not in ancestors[name] and name not in ancestors[other] for other in working)
+    ]
+    if not contained:
+        return
+    for name in contained:
+        jobs[name]["on_failure"] = "continue"
+    for job in jobs.values():
+        if len(job.get("needs", ())) > 1:
+            job["join"] = "all_succeeded"
+    failed = " or ".join(f"{node_text(name)}.status in ['failed', 'timed_out']" for name in contained)
+    statuses = ", ".join(f"{name} ${{ {node_text(name)}.status }}" for name in contained)
+    document["finally"] = {unique_name("conclusion", jobs): {"when": failed, "fail": f"a job failed: {statuses}"}}
+
+
+def flag_shared_workspace(draft: Draft) -> None:
+    """Flag each job whose files another job or matrix item could see."""
+    jobs: dict[str, Table] = draft.document["nodes"]
+    scripts = {name: [step["run"] for step in _steps(job) if "run" in step] for name, job in jobs.items()}
+    has_several = sum(map(bool, scripts.values())) > 1
+    for name, job in jobs.items():
+        is_mapped = "matrix" in job or "for_each" in job
+        if (has_several or is_mapped) and any(map(may_write_files, scripts[name])):
+            draft.add_note(
+                ("nodes", name),
+                f"on GitHub each {'matrix item' if is_mapped else 'job'} has its own workspace; here they share the "
+                "flow's directory. Set `cwd` or use distinct file names if their files could collide",
+            )
+
+
+def _ancestors(name: str, jobs: dict[str, Table]) -> set[str]:
+    """Return the job itself and all that it needs, transitively."""
+    ancestors = [name]
+    for job in ancestors:
+        ancestors += [need for need in jobs.get(job, {}).get("needs", ()) if need not in ancestors]
+    return set(ancestors)
+
+
+def _steps(node: Table) -> Iterator[Table]:
+    if "nodes" not in node:
+        yield node
+    for inner in node.get("nodes", {}).values():
+        yield from _steps(inner)
+
+
+def _can_fail(node: Table) -> bool:
+    if "on_failure" in node:
+        return False
+    return "nodes" not in node or "timeout" in node or any(map(_can_fail, node["nodes"].values()))
+
+
+# Validation of the parts of a workflow file that the importer relies on.
+#
+# Expressions are allowed almost everywhere, so strings are accepted in place of most lists and mappings.
+
+Scalar = str | int | float | bool | None
+Env = dict[str, Scalar] | str | None
+
+
+class WorkflowSchedule(TypedDict):
+    cron: str
+    timezone: NotRequired[str]
+
+
+class Input(TypedDict, total=False):
+    options: list[Scalar]
+    default: Scalar
+    description: str | None
+
+
+class WorkflowCall(TypedDict, total=False):
+    inputs: dict[str, Input | None] | None
+
+
+class Events(TypedDict, total=False):
+    schedule: list[WorkflowSchedule] | None
+    workflow_dispatch: WorkflowCall | None
+    workflow_call: WorkflowCall | None
+
+
+class Matrix(TypedDict, total=False):
+    include: list[dict[str, Any]] | str
+    exclude: list[dict[str, Any]] | str
+
+
+class Strategy(TypedDict, total=False):
+    matrix: Matrix | str
+
+
+class WorkflowStep(TypedDict, total=False):
+    id: str
+    name: Scalar
+    uses: str
+    run: Scalar
+    env: Env
+
+
+class Job(TypedDict, total=False):
+    needs: list[str] | str | None
+    strategy: Strategy | str | None
+    steps: list[WorkflowStep] | None
+    env: Env
+
+
+class Workflow(TypedDict):
+    jobs: dict[str, Job]
+    on: NotRequired[Events | list[str] | str | None]
+    env: NotRequired[Env]
+
+
+def check_shape(workflow: Any) -> None:
+    """Raise UsageError if the workflow is malformed or contains an integer beyond 64 bits."""
+    try:
+        msgspec.convert(workflow, Workflow)
+    except msgspec.ValidationError as error:
+        hint = "workflow files are in .github/workflows"
+        raise UsageError(f"not a GitHub Actions workflow: {error}", hint=hint) from None
+    stack: list[Any] = [workflow]
+    while stack:
+        value = stack.pop()
+        if isinstance(value, (dict, list)):
+            stack += value.values() if isinstance(value, dict) else value
+        elif isinstance(value, int) and not MIN_INT64 <= value <= MAX_INT64:
+            raise UsageError(f"the number {value} has more than 64 bits", hint="quote it to use it as a string")
+
+
+# The GitHub Actions importer.
 
 T = TypeVar("T")
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 import inspect
 import os
 import re
+import sys
 import types
 import typing
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import date, datetime, time, timedelta
 from pathlib import Path
@@ -54,7 +55,6 @@ from graft_dsl.grammar.shapes import (
 from graft_dsl.kinds import KINDS
 from graft_dsl.python.casts import cast_tree, narrow_cast, without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
-from graft_dsl.python.exceptions import error_pattern, find_missed_subclasses, with_subclasses
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
 from graft_dsl.python.literals import LiteralTracer, Source
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
@@ -70,14 +70,148 @@ from graft_dsl.python.recording import (
     visible_blocks,
 )
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
-from graft_dsl.python.scope_variables import resolve_variable
+from graft_dsl.python.scope_variables import global_names, resolve_variable
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
 from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
-from graft_dsl.python.wrapped_results import find_wrapped_results
 from graft_dsl.reader.params import NULL
-from graft_dsl.suggest import closest, with_article
+from graft_dsl.suggest import closest, format_names, with_article
 from graft_dsl.toml.locations import Path as KeyPath
+
+# Find the reads of a sub-flow's single return value through a scope.
+#
+# Calling a sub-flow unwraps its `result` output, but the result of a scope holds the whole record of outputs. Released
+# flows rely on that record, so such a read gets a warning instead of being unwrapped.
+
+
+def find_wrapped_results(tree: Any) -> Iterator[Misuse]:
+    """Yield a warning for each such read in an unresolved tree, unless it selects `result` itself."""
+    if not isinstance(tree, tuple):
+        return
+    source, name = _selection(tree)
+    if name == "result" and _wraps_result(_step_read_by(source)):
+        return
+    if name and (node := _step_read_by(tree)) is not None and _wraps_result(node):
+        levels = (tree[0] == "call") + (not MAPPING.isdisjoint(node.options()))
+        hints = (
+            "append `.result`",
+            'append `.column("result")`',
+            'pass it to `value("NAME", …)` in the scope, and read NAME',
+        )
+        yield Misuse(f'through its scope, the sub-flow `{name}` gives `{{"result": …}}`', hints[levels], code="GR612")
+    else:
+        for part in tree:
+            yield from find_wrapped_results(part)
+
+
+def _selection(tree: Any) -> tuple[Any, str]:
+    """Split the selection of a field or a column into its operand and the name, which is otherwise empty."""
+    match tree:
+        case ("attr", source, str(name)) | ("index", source, ("const", str(name))):
+            return source, name
+        case ("call", "column", (source, ("const", str(name))), _):
+            return source, name
+    return None, ""
+
+
+def _step_read_by(tree: Any) -> RecordedNode | None:
+    """Return the step whose result `tree` reads, for one item or for all."""
+    tree = without_cast(tree)
+    source, name = _selection(tree)
+    if name:
+        scope = _step_read_by(source)
+        steps = scope.inner.nodes if scope is not None and scope.inner is not None else []
+        return next((step for step in steps if step.name == name), None)
+    match tree:
+        case ("var", NodeField(node, "out")):
+            return node
+        case ("index" | "slice", source, *_):
+            return _step_read_by(source)
+    return None
+
+
+def _wraps_result(node: RecordedNode | None) -> bool:
+    flow = None if node is None else node.payload
+    return isinstance(flow, Recording) and flow.result is not None and not is_table(flow.result)
+
+
+# Conversion of exception classes to error patterns.
+#
+# An error records only its own class name, so a class in `catch` or `retry` is expanded to its subclasses. To be
+# independent of other imports, only subclasses named in the class's module or the flow's module count.
+
+_ALL = (Exception, BaseException)
+
+
+def error_pattern(cls: type[Any]) -> str:
+    return "python" if cls in _ALL else f"python.{cls.__name__}"
+
+
+def with_subclasses(errors: Sequence[Any], flow_globals: Mapping[str, Any]) -> list[Any]:
+    """Append the patterns of the subclasses of each exception class in `errors`."""
+    subclasses: set[type[Any]] = set()
+    for cls in (candidate for candidate in errors if isinstance(candidate, type) and candidate not in _ALL):
+        module_globals = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+        known = (
+            candidate for candidate in (*module_globals.values(), *flow_globals.values()) if isinstance(candidate, type)
+        )
+        subclasses.update(candidate for candidate in known if cls in candidate.__mro__ and candidate not in errors)
+    return [*errors, *sorted(set(map(error_pattern, subclasses)))]
+
+
+def find_missed_subclasses(node: RecordedNode, flow_globals: Mapping[str, Any]) -> Iterator[Misuse]:
+    """Yield a warning for each class in `catch` or `retry` that misses subclasses from a package that `node` uses."""
+    retry = node.options().get("retry")
+    rules = [retry.get(key) for key in ("on", "never")] if isinstance(retry, Mapping) else []
+    rules += [catch.value["on"] for catch in node.catches]
+    errors = [error for rule in rules if isinstance(rule, (list, tuple)) for error in rule]
+    classes = [error for error in errors if isinstance(error, type) and error not in _ALL]
+    if not classes:
+        return
+    patterns = {error_pattern(e) if isinstance(e, type) else str(e) for e in with_subclasses(errors, flow_globals)}
+    steps = (node, *(iter_nodes(node.inner) if node.inner else ()))
+    packages = {name for step in steps if step.kind == "python" for name in _packages_used(step.payload.function)}
+    for cls in classes:
+        subclasses = [sub for sub in _subclasses(cls) if _package(sub) in packages and not sub.__name__.startswith("_")]
+        considered = {_package(sub) for sub in subclasses if error_pattern(sub) in patterns}
+        missed = [sub for sub in subclasses if _package(sub) not in considered]
+        if names := sorted({_public_name(sub) for sub in missed if not any(base in missed for base in sub.__bases__)}):
+            yield Misuse(
+                f"unlike in `except`, `{cls.__name__}` here does not match its subclasses from other packages",
+                f"list those that the task can raise next to it: {format_names(names, 'and')}",
+                code="GR611",
+            )
+
+
+def _packages_used(function: Any) -> set[str]:
+    """Return the packages of the modules, functions and classes that a task and its helpers have as globals."""
+    packages, functions = set[str](), [inspect.unwrap(function)]
+    for current in filter(inspect.isfunction, functions):
+        for value in map(current.__globals__.get, global_names(current)):
+            if inspect.isfunction(value) and value.__globals__ is current.__globals__ and value not in functions:
+                functions.append(value)
+            elif inspect.ismodule(value) or inspect.isfunction(value) or inspect.isclass(value):
+                packages.update(map(_package, getattr(value, "__mro__", [value])))
+    return packages - {"builtins", "graft"}
+
+
+def _subclasses(cls: type[Any]) -> Iterator[type[Any]]:
+    for subclass in type.__subclasses__(cls):
+        yield subclass
+        yield from _subclasses(subclass)
+
+
+def _package(value: Any) -> str:
+    module = value.__name__ if inspect.ismodule(value) else str(value.__module__)
+    return module.partition(".")[0].removesuffix("_core")  # pydantic's errors are defined in `pydantic_core`
+
+
+def _public_name(cls: type[Any]) -> str:
+    is_exported = vars(sys.modules.get(_package(cls), sys)).get(cls.__name__) is cls
+    return f"{_package(cls) if is_exported else cls.__module__}.{cls.__qualname__}"
+
+
+# Conversion of a recorded flow to the equivalent TOML document.
 
 MAX_NESTING: Final = 40
 LITERAL: Final = (Condition, DatetimeTemplate, DurationTemplate, Text, IntegerTemplate)

@@ -19,7 +19,17 @@ from attrs import evolve
 from graft.api.deployments import ScheduleView
 from graft.api.resources import CachedView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
-from graft.api.runs import NO_INPUTS, ArtifactView, EventView, InboxItem, MapView, RunSummary, RunView, StepResult
+from graft.api.runs import (
+    BLOCKING_KINDS,
+    NO_INPUTS,
+    ArtifactView,
+    EventView,
+    InboxItem,
+    MapView,
+    RunSummary,
+    RunView,
+    StepResult,
+)
 from graft.engine import Engine, Happened
 from graft.engine.commands import Command, decode_command
 from graft.engine.driver.state.cached_results import (
@@ -245,7 +255,8 @@ class RunReader:
             for item in waits
             if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id or item.name)
         ]
-        return sorted(items, key=lambda item: (item.since, item.run_id, item.path))[:limit]
+        items.sort(key=lambda item: (item.kind not in BLOCKING_KINDS, item.since))  # approvals must not crowd these out
+        return sorted(items[:limit], key=lambda item: (item.since, item.run_id, item.path))
 
     def audit_page(self, chain: str, start: int = 0) -> AuditPage:
         from graft.service.queries.audit import audit_page

@@ -6,14 +6,15 @@ Unit tests call it directly, and `graft.sim.engine.world` drives it from an even
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any
 
 import msgspec
+from attrs import frozen
 from msgspec.structs import replace
 
-from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, StartAttempt, invariants
+from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, invariants
 from graft.engine.commands import (
     RULES,
     AnswerWait,
@@ -41,6 +42,7 @@ from graft.engine.commands import (
     decode_command,
     encode_command,
 )
+from graft.engine.effects import StartAttempt
 from graft.engine.engine import HASH_KEY
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
 from graft.engine.records import (
@@ -53,6 +55,9 @@ from graft.engine.records import (
     RUN_TABLES,
     UNDO,
     ClusterConfig,
+    Member,
+    Scope,
+    Step,
     decode_record,
     digest,
     encode_record,
@@ -61,19 +66,172 @@ from graft.engine.records import (
     scope_key,
     value_key,
 )
-from graft.engine.registries.cache import decode_result, is_result
+from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
+from graft.engine.scheduler.placement import unmet_requirements
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scopes import HOOKS
-from graft.engine.state import MASK
-from graft.ids import ScopeKey, StepKey
+from graft.engine.state import MASK, State
+from graft.engine.undo import is_under_undo
+from graft.ids import KeyParts, ScopeKey, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, Plan, StateField, decode, encode
 from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
+from graft.plan.records import AffinityRule
 from graft.plan.state import apply_reducers
-from graft.sim.engine.affinity_model import AffinityModel, check_spread_counts
-from graft.sim.engine.cache_model import CacheModel
 from graft.sim.engine.effects import EffectModel
 from graft.statuses import APPROVAL, FINAL
+
+# An independent check of required affinity rules, from the plan and the attempts that were started.
+
+
+class AffinityModel:
+    """The member of each step's latest attempt, and the domains of the steps in each spread."""
+
+    def __init__(self) -> None:
+        self.checked = Counter[str]()  # by kind of rule
+        self._members: dict[StepKey, tuple[int, str]] = {}  # with the generation
+        self._domains: dict[tuple[object, ...], dict[StepKey, str]] = {}
+
+    def observe(self, state: State, attempts: list[StartAttempt]) -> None:
+        """Check the attempts that one command started."""
+        _check_stranded(state)
+        requeued = {attempt.key for attempt in attempts}
+        if self._domains:
+            requeued |= {key for key, step in state.steps.items() if step.status == "queued" or state.is_stranded(step)}
+        for attempt in attempts:
+            step, member = state.steps[attempt.key], state.members[attempt.member]
+            generation = state.run_of(step).generation
+            assert self._admits(state, step, member), f"{attempt} violates {state.node_of(step).affinity}"
+            for rule in state.node_of(step).affinity:
+                self.checked[rule.kind] += rule.is_required
+                if rule.kind == "spread" and generation == 1:  # `check_spread_counts` covers later ones
+                    self._check_spread(state, attempt, rule, requeued)
+            self._members[attempt.key] = generation, member.id
+            requeued.discard(attempt.key)
+        for domains in self._domains.values():
+            for key in requeued:
+                domains.pop(key, None)
+
+    def _admits(self, state: State, step: Step, member: Member) -> bool:
+        for kind, name, is_required, _ in state.node_of(step).affinity:
+            if is_required and kind != "spread":
+                anchor = self._anchor_member(state, step, name)
+                if anchor and (anchor == member.id) != (kind == "same_as"):
+                    return False
+        return True
+
+    def _anchor_member(self, state: State, step: Step, name: str) -> str:
+        for scope in _ancestors(state, step):
+            if scope.kind == "body" and name in (ordinals := state.graph_of(scope).ordinals):
+                key = (step.run, scope.no, ordinals[name])
+                generation, member = self._members.get(key, (0, ""))
+                is_retained = key in state.steps and state.steps[key].attempt > 0
+                return member if is_retained or generation == state.run_of(step).generation else ""
+        return ""
+
+    def _check_spread(self, state: State, attempt: StartAttempt, rule: AffinityRule, requeued: set[StepKey]) -> None:
+        """Check that no possible domain has fewer steps. The `requeued` steps may or may not have left theirs yet."""
+        step = state.steps[attempt.key]
+        owners = [scope.no for scope in _ancestors(state, step) if scope.kind == ("body" if rule.group else "map")]
+        placed = self._domains.setdefault((step.run, *owners[:1], rule.group or state.name_of(step), rule.target), {})
+        placed.pop(attempt.key, None)
+        domains = {id: member.zone if rule.target == "zones" else id for id, member in state.members.items()}
+        own, counts = domains[attempt.member], Counter(placed.values())
+        before = sum(domain == own and key not in requeued for key, domain in placed.items())
+        placed[attempt.key] = own
+        requirements = state.line_of(step).requirements
+        min_version = state.meta.config.min_version if state.meta.config else 0
+        for id, member in state.members.items() if rule.is_required else ():
+            is_excluded = member.draining or member.standby or unmet_requirements(member, requirements, min_version)
+            if domains[id] and not is_excluded and self._admits(state, step, member):
+                assert own, f"{attempt} is in no zone, although {id} is"
+                assert before <= counts[domains[id]], f"{attempt} skews the spread {counts}"
+
+
+def _check_stranded(state: State) -> None:
+    """Check that no step waits for an unknown or removed member, or for two different ones."""
+    for requirements in state.placement.stranded:
+        constraints = requirements.affinity.constraints if requirements.affinity else ()
+        pinned = {rule.value for rule in constraints if rule.kind in ("same_as", "unknown")}
+        assert len(pinned) <= 1, f"a step waits forever for {constraints}"
+        assert pinned <= state.members.keys(), f"a step waits forever for {constraints}"
+
+
+def _ancestors(state: State, step: Step) -> Iterator[Scope]:
+    yield (scope := state.scope_of(step))
+    if (parent := state.parent_of(scope)) is not None:
+        yield from _ancestors(state, parent)
+
+
+def check_spread_counts(state: State, stored: dict[tuple[str, bytes], bytes]) -> None:
+    """Check that the counts of the scopes in memory match the stored steps."""
+    actual = {(*key, *entry[:3]): entry[3] for key, scope in state.scopes.items() for entry in scope.spread_counts}
+    if not actual:
+        return
+    steps: list[Any] = [decode_record(table, data) for (table, _), data in stored.items() if table == "steps"]
+    expected = Counter(
+        (*spread, domain)
+        for step in steps
+        if step.affinity is not None
+        for spread, domain in set(zip(step.affinity.spreads, step.affinity.domains, strict=False))
+        if spread[:2] in state.scopes
+    )
+    assert actual == expected, f"the spread counts are {actual}, but the steps give {expected}"
+
+
+# An independent model of the result cache, for comparison with the store.
+
+Stored = dict[tuple[str, bytes], bytes]
+
+
+@frozen
+class CacheEntry:
+    value: bytes | None
+    created: int
+    until: int
+
+
+class CacheModel:
+    """The expected cache entries, by storage key."""
+
+    def __init__(self) -> None:
+        self.entries: dict[bytes, CacheEntry] = {}
+
+    def observe(self, state: State, command: Command) -> None:
+        """Update the model with an accepted command."""
+        now = state.meta.wall
+        if isinstance(command, AttemptSettled) and command.cache_key:
+            step = state.steps[command.run, command.scope, command.ordinal]
+            cache = state.node_of(step).cache
+            assert cache is not None, f"{step} has a cache key, but its node has no cache"
+            if state.meta.rules >= 8 and is_under_undo(state, step):
+                return  # an enclosing undo may revert its effect, so it must not be cached
+            key = result_key(state.name_of(step), command.cache_key)
+            self.entries[key] = CacheEntry(command.value, now, now + cache.ttl_ms)
+        elif isinstance(command, ForgetResults):
+            evicted = {
+                key for key, made in command.results if key in self.entries and self.entries[key].created == made
+            }
+            self.entries = {key: value for key, value in self.entries.items() if key not in evicted}
+
+    def lookup(self, stored: Stored, node: str, parts: KeyParts, wall: int) -> bytes | None:
+        """Return the stored value for a key, or None if it is missing or expired."""
+        self.check(stored)
+        key = result_key(node, parts)
+        row = stored.get(("meta", key))
+        return None if row is None or decode_result(row).until <= wall else stored["values", value_key_of(key)]
+
+    def check(self, stored: Stored) -> None:
+        rows = {at[1]: data for at, data in stored.items() if is_result(*at)}
+        assert rows.keys() == self.entries.keys(), "the stored cache keys differ from the model"
+        for key, data in rows.items():
+            entry = decode_result(data)
+            assert (
+                CacheEntry(stored["values", value_key_of(key)], entry.created_at, entry.until) == self.entries[key]
+            ), f"{entry}"
+
+
+# An engine test harness with an in-memory log and store, restarts, and tracking of outstanding effects.
 
 MEMBER = "m"
 NON_STATUS_EVENTS = ("caught", "answered")  # events that do not change a status

@@ -2,22 +2,114 @@
 
 from __future__ import annotations
 
+import math
 import traceback
-from collections import Counter
+from collections import Counter, defaultdict
+from typing import Final
 
 from attrs import Factory, frozen
+from msgspec.structs import replace
 
-from graft.engine import Engine, items
-from graft.engine.commands import decode_command
+from graft.engine import Applied, Engine, Happened, StartAttempt, items
+from graft.engine.commands import AnnounceLeader, AttemptSettled, Command, RegisterMember, decode_command
+from graft.engine.records import HOUR_MS, MILLIONTHS, NONE, Step
+from graft.ids import StepKey
 from graft.sim.engine import regions
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
-from graft.sim.engine.ranking_world import RankingWorld
 from graft.sim.engine.reference_model import FlatFlow
 from graft.sim.engine.trial import Trial
 from graft.sim.engine.world import EngineWorld, key_of
 from graft.sim.patches import patched
 from graft.sim.rng import stream
+
+# An engine simulation whose members have regions and prices, with invariants for ranking and costs.
+
+BLOB: Final = b'{"size":5000000,"sha256":"%b","kept":true}' % (b"a" * 64)
+
+
+class RankingWorld(EngineWorld):
+    """A world in which each registration draws a region and a price, and some results are large."""
+
+    def __init__(self, trial: Trial) -> None:
+        super().__init__(trial)
+        self._draws = stream(trial.seed, "ranking")
+        self._regions: dict[StepKey, str] = {}  # of each task's latest result; "" if it was small
+        self._meters: dict[StartAttempt, tuple[float, int, int]] = {}  # rate, wall time, engine time
+        for member in "bc":
+            self.register(member)
+        self.apply(AnnounceLeader("b", **self.stamp()))
+
+    def apply(self, command: Command) -> Applied:
+        if isinstance(command, RegisterMember):
+            region, price = self._draws.choice(("eu", "us")), self._draws.below(3) * MILLIONTHS
+            command = replace(command, region=region, hourly_cost=price)
+        elif isinstance(command, AttemptSettled):
+            command = self._draw_result(command)
+        applied = super().apply(command)
+        self._check_charges(command, applied)
+        for effect in applied.effects:
+            if isinstance(effect, StartAttempt):
+                self._start_meter(effect)
+                self._check_choice(self.engine.state.steps[effect.key])
+        return applied
+
+    def _draw_result(self, command: AttemptSettled) -> AttemptSettled:
+        s, key = self.engine.state, (command.run, command.scope, command.ordinal)
+        step = s.steps.get(key)
+        if step is None or not step.member or step.token != command.token or command.value != b"1":
+            return command
+        node = s.node_of(step)
+        if node.expands or node.cache or node.effect == "once" or s.graph_of(s.scope_of(step)).role != "body":
+            return command
+        is_large = len(s.members) > 1 and self._draws.chance(600)
+        self._regions[key] = s.members[step.member].region if is_large else ""
+        return replace(command, value=BLOB) if is_large else command
+
+    def _input_regions(self, step: Step) -> Counter[str] | None:
+        """Count a top-level step's large inputs by region. Return None for the cases that are not modelled."""
+        s = self.engine.state
+        scope = s.scope_of(step)
+        if scope.parent_scope != NONE or s.run_of(step).generation > 1:
+            return None
+        sources = [(step.run, step.scope, source) for source in s.graph_of(scope).need_sources[step.ordinal]]
+        if not all(source in self._regions for source in sources):
+            return None
+        return Counter(self._regions[source] for source in sources)
+
+    def _check_choice(self, step: Step) -> None:
+        """Check that no member that still has a free slot is closer to the inputs, or as close and cheaper."""
+        s, inputs = self.engine.state, self._input_regions(step)
+        requirements, chosen = s.line_of(step).requirements, s.members[step.member]
+        if inputs is None or requirements.needs or step.affinity:  # reservations and affinity take precedence
+            return
+        for id in s.placement.peek(requirements, s.members, s.meta.config).members:
+            if s.ledger.has_slot(id, requirements.kind):
+                rival = s.members[id]
+                lead = inputs[chosen.region] - inputs[rival.region]
+                assert lead >= 0, f"{id} is closer to the inputs of {step}"
+                assert lead or chosen.hourly_cost <= rival.hourly_cost, f"{id} is cheaper for {step}"
+
+    def _start_meter(self, attempt: StartAttempt) -> None:
+        s = self.engine.state
+        member, node = s.members[attempt.member], s.node_of(s.steps[attempt.key])
+        demand = {"*": 1, node.kind: 1, **dict(node.resources)}
+        share = max(demand.get(name, 0) / total for name, total in (*member.slots, *member.resources) if total)
+        self._meters[attempt] = (member.hourly_cost / MILLIONTHS * share, s.meta.wall, s.meta.now)
+
+    def _check_charges(self, command: Command, applied: Applied) -> None:
+        """Check that an entry charges exactly the attempts that it ends."""
+        meta, expected = self.engine.state.meta, defaultdict[int, float](float)
+        for attempt in [attempt for attempt in self._meters if self.attempts.get(attempt.key) != attempt]:
+            rate, wall, now = self._meters.pop(attempt)
+            elapsed_ms = meta.wall - wall if isinstance(command, AttemptSettled) else meta.now - now
+            expected[attempt.key[0]] += rate * elapsed_ms / HOUR_MS
+        charged = {effect.run: effect.cost for effect in applied.effects if isinstance(effect, Happened)}
+        for run in sorted({*charged, *expected}):
+            assert math.isclose(charged.get(run, 0), expected[run]), f"charged {charged}, expected {expected}"
+
+
+# Execution of one engine trial.
 
 MAX_COMMANDS = 6000
 ROUNDS = 60

@@ -21,8 +21,7 @@ from graft.executors.layout import claim_name, request_name
 from graft.executors.tracking.driver import Tracker, open_tracker
 from graft.executors.tracking.records import TrackerConfig, Verdict
 from graft.sim.executors.conditions import RATES, SCALES, Conditions, Violation
-from graft.sim.executors.engine import SimulatedExecutor
-from graft.sim.executors.store import SimulatedJobStore
+from graft.sim.executors.engine import SimulatedExecutor, SimulatedJobStore
 from graft.sim.patches import patched
 from graft.sim.rng import stream
 from graft.sim.trace import Record

@@ -70,6 +70,11 @@ class SimulatedChannel:
         """Return immediately: calls do not depend on a connection."""
         await trio.lowlevel.checkpoint()
 
+    ensure_connected = wait_idle
+
+    def can_hold_stream(self) -> bool:
+        return True
+
     @asynccontextmanager
     async def stream(self, service: str, method: str, request: Any) -> AsyncIterator[_Replies]:
         process, spec = self._processes[self.address.removesuffix(PORT)], METHODS[f"{service}/{method}"]

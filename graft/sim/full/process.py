@@ -8,39 +8,44 @@ expires.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
+import msgspec
 import trio
 from attrs import define, evolve, field, frozen
 from msgspec.structs import replace
 
 from graft import raft
 from graft.config import Settings
+from graft.dispatch.blobs import Replication
+from graft.dispatch.stages import Pipeline
 from graft.engine import Applied, Happened
-from graft.engine.commands import CLUSTER_VERSION, Command, UnpauseRun
+from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, Command, UnpauseRun
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
-from graft.errors import GraftError, Rejected, StorageError
+from graft.errors import GraftError, Rejected, StorageError, StoreCorrupt, Unreachable
 from graft.ids import StepKey
 from graft.interfaces import Turn
+from graft.member.cluster.files import FileExchange
 from graft.member.cluster.member import ClusterMember
 from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
 from graft.plan.actions import PythonAction
+from graft.plan.artifacts import stored_file, stored_hashes
 from graft.raft.driver import Founding
 from graft.raft.messages import Message
 from graft.service.local import LocalService
+from graft.service.maintenance.blob_collector import FileCollector
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.files import ProcessFiles
 from graft.sim.full.guards import AdapterBypassed
 from graft.sim.full.raft_monitor import RaftMonitor, is_first, watch_of
 from graft.sim.full.real_tasks import call_function
@@ -55,6 +60,82 @@ from graft.transport.rpc_endpoint import RpcMessage
 from graft.worker import Assignment, Outcome, WorkerSettings, open_worker
 from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception, unwrap_group
+from graft.worker.worker import Worker
+
+# The production artifact replication (`graft.member.cluster.files`) over in-memory stores and the simulated network.
+#
+# In some runs every successful attempt stores an artifact, and members collect garbage continuously. An artifact must
+# survive both before and after a result references it.
+
+COLLECT_SECONDS: Final = 0.5  # mean interval between garbage collections
+COPY_SECONDS: Final = 0.005  # maximum transfer latency
+
+
+class ArtifactHost(Protocol):
+    """The parts of a process that artifact replication uses."""
+
+    id: str
+    alive: bool
+    is_paused: bool
+    cluster: FlowCluster
+    member: ClusterMember
+    blobs: MemoryBlobs
+    monitor: RaftMonitor
+
+
+class ProcessFiles:
+    """The artifacts of one process. `named` is the cluster-wide set of referenced hashes."""
+
+    def __init__(self, process: ArtifactHost, rng: SplitMix, named: set[str]) -> None:
+        self._process, self._rng, self._referenced = process, rng, named
+
+    def wrap_worker(self, worker: Worker, nursery: trio.Nursery) -> Pipeline:
+        """Wrap a worker so that attempts finish only once their artifacts are replicated."""
+        member = self._process.member
+        exchange = FileExchange(member.host, member.rpc, self._copy)
+        nursery.start_soon(exchange.run)
+        nursery.start_soon(self._collect, FileCollector(member.host, member.runs.fresh))
+        return Pipeline([Replication(exchange, nursery)], worker, nursery)
+
+    async def _collect(self, collector: FileCollector) -> None:
+        blobs = self._process.blobs
+        while True:
+            await trio.sleep(2 * COLLECT_SECONDS * self._rng.random())
+            present = {sha256 for sha256 in self._referenced if blobs.has(sha256)}
+            with suppress(Rejected):
+                await collector.collect()
+            removed = [sha256 for sha256 in present if not blobs.has(sha256)]
+            assert not removed, f"{self._process.id} removed {len(removed)} referenced artifacts"
+
+    def attach_artifact(self, assignment: Assignment, outcome: Outcome) -> Outcome:
+        """Attach an artifact to a successful outcome."""
+        blob = self._process.blobs.put([f"{assignment.path} {assignment.token}".encode()])
+        artifact = stored_file("report.txt", blob.size, blob.sha256)
+        return replace(outcome, artifacts=msgspec.json.encode([artifact]))
+
+    @asynccontextmanager
+    async def _copy(self, address: str, sha256: str) -> AsyncIterator[Iterator[bytes]]:
+        """Fetch a file from a member, whose address is its name."""
+        process, cluster = self._process, self._process.cluster
+        await trio.sleep(COPY_SECONDS * self._rng.random())
+        other: ArtifactHost = cluster.processes[address]  # type: ignore[assignment]
+        if not other.alive or other.is_paused or not cluster.network.is_connected(process.id, address):
+            raise Unreachable(f"{address} is unreachable", address=address)
+        if not other.blobs.has(sha256):
+            raise StoreCorrupt(f"{address} has no file {sha256}")
+        yield iter(other.blobs.read(sha256))
+
+    def check(self, command: Command) -> None:
+        """Check that a majority has every referenced artifact, unless a disk was lost."""
+        if isinstance(command, AttemptSettled) and command.artifacts and not self._process.monitor.ledger.lost:
+            members = list(self._process.cluster.processes.values())
+            for sha256 in stored_hashes(command.artifacts):
+                self._referenced.add(sha256)
+                count = sum(member.blobs.has(sha256) for member in members)  # type: ignore[attr-defined]
+                assert 2 * count > len(members), f"only {count} of {len(members)} members have a referenced artifact"
+
+
+# A full-tier member process: the production `ClusterMember` and worker on simulated adapters.
 
 SETTINGS: Final = WorkerSettings(capture_print=False)
 LATE_SECONDS: Final = 0.5  # steps are killed this long after the lease expires

@@ -34,11 +34,10 @@ from graft.worker.processes.orphans import kill_strays
 from graft.worker.processes.step_processes import KILLED_SECONDS, LEFTOVER_GRACE_SECONDS, StepProcesses
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, was_signalled_since
 from graft.worker.python.added_nodes import encode_added
-from graft.worker.python.argument_origins import constructed_arguments
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
-from graft.worker.python.result_checks import check_handoffs, check_uses, handoff_losses
+from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_typed, with_decoder
 from graft.worker.results import StoredValue

@@ -27,8 +27,7 @@ import outcome
 import trio
 
 from graft.usercode import PythonFunction
-from graft.usercode.event_loops import package_of
-from graft.usercode.module_sources import is_user_module
+from graft.usercode.event_loops import is_user_module, package_of
 from graft.worker.attempt import RunningAttempt
 
 MAX_THREADS: Final = 64  # concurrent `asyncio.to_thread` calls

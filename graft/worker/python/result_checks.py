@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -32,9 +33,33 @@ from graft.plan.signature import Signature
 from graft.usercode import NodeResult, PythonFunction, resolve
 from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
 from graft.usercode.signatures import result_annotation, result_type, signature
-from graft.usercode.structuring import is_reset_by_hook
+from graft.usercode.structuring import IsInstance, is_reset_by_hook
 from graft.worker.failures import StepFailure
-from graft.worker.python.argument_origins import class_names
+
+# Classification of arguments as serialized instances or constructor input.
+
+
+def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, base: Path) -> dict[str, IsInstance]:
+    """Return the arguments that come from Python code: results of functions, and literals of a Python flow."""
+    producers = dict.fromkeys(dataflow.literal_arguments if function.is_task else (), ()) | dataflow.returned_arguments
+    return {name: partial(_is_returned, targets, base) for name, targets in producers.items()}
+
+
+def _is_returned(targets: tuple[str, ...], base: Path, cls: type) -> bool:
+    """Return whether one of the functions declares `cls` in its result. Called only if a hook changes a value."""
+    for target in targets:
+        with suppress(Exception):  # its module may be importable only where that step ran
+            if cls.__qualname__ in class_names(result_type(resolve(target, base))):
+                return True
+    return False
+
+
+def class_names(type_: PythonType) -> set[str]:
+    """Return the names of the user's classes in a type."""
+    return {type_.label}.union(*map(class_names, type_.args)) - {""}
+
+
+# Reject a result that later expressions would misread, because the compiler did not know its Python type.
 
 _DIFFERING: Final = {
     "Decimal": {"==", "<", "sort", "+", "-", "//", "%", "&", "~", "fmt", "task"},

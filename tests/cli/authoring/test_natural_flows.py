@@ -215,7 +215,7 @@ def test_dates_in_a_flow_file(graft, write):
 
 
 def test_imports_have_a_separate_time_limit(graft, write, monkeypatch, build_clock):
-    monkeypatch.setattr("graft_dsl.python.time_limits.SAMPLE_SECONDS", 0)  # no timer: `work` triggers the only sample
+    monkeypatch.setattr("graft_dsl.python.builder.SAMPLE_SECONDS", 0)  # no timer: `work` triggers the only sample
     work = f"import signal; {build_clock}; clock.now += 100; signal.raise_signal(signal.SIGALRM)"
     flow = "from graft import flow, value\n@flow\ndef slow():\n    {}\n    value(1)"
     write("heavy.py", work)

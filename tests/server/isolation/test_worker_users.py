@@ -194,7 +194,7 @@ async def test_namespaces_have_their_own_shared_hosts_and_read_only_code(run, ho
     ours, theirs = await run("default", flow), await run("team", flow)
     assert (ours[0], theirs[0]) == (STEPS, TEAM)
     assert await run("team", flow) == theirs
-    assert [Path(directory).stat().st_mode & 0o777 for _, _, directory in (ours, theirs)] == [0o500] * 2
+    assert [os.stat(directory).st_mode & 0o777 for _, _, directory in (ours, theirs)] == [0o500] * 2
     job = 'hosts = "shared"\noutputs.o = "${ a.out }"\nnodes.a = { executor = "hpc", run = "%s" }'
     assert await run("team", job % "head -c 6 tasks.py | tee $GRAFT_SCRATCH/f") == "import"
     assert "scratch directory" in str(await run("team", job % "touch f", status="failed"))
