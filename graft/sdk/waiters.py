@@ -62,7 +62,7 @@ class _Blocking:
     def mailbox(self) -> Mailbox:
         messages: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
-        async def get() -> Any:
+        async def get() -> Any:  # noqa: ASYNC124 - blocks the thread, behind the interface of the async version
             return messages.get()
 
         return Mailbox(messages.put, get)
