@@ -18,7 +18,7 @@ import trio.testing
 from graft.api.operations import OPERATIONS
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
@@ -174,7 +174,7 @@ async def _send(method: str, request: Any) -> GraftError | None:
     environment = MemberEnvironment(
         founding, MemoryStore(), clock, SplitMix(0), blobs=MemoryBlobs(lambda: clock.wall() / 1000)
     )
-    host, rejection = Host(environment, Offer((("*", 64),), version=CLUSTER_VERSION), strict=True), None
+    host, rejection = Host(environment, Capacity((("*", 64),), version=CLUSTER_VERSION), strict=True), None
     async with trio.open_nursery() as nursery:
         await nursery.start(host.driver.run)
         await host.serve_standalone(_IdleWorker())
@@ -198,7 +198,7 @@ async def _send(method: str, request: Any) -> GraftError | None:
 
 async def _start_runs(runs: Runs) -> None:
     flow = _compiled()
-    await runs.schedule_acts.declare(flow.plan, flow.schedules, base="/", retention=None)
+    await runs.schedule_operations.declare(flow.plan, flow.schedules, base="/", retention=None)
     for run_id, broken in (("live", False), ("failed", True)):
         await runs.start_run(Start(flow.plan, {"n": 2, "broken": broken}, "/", run_id))
     await trio.testing.wait_all_tasks_blocked()

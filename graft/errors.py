@@ -234,7 +234,7 @@ class NotReady(Rejected):
         super().__init__(message, reason="not_ready", hint=hint)
 
 
-MAKE_ROOM = "free up space with `graft prune --older-than 7d` or `graft rm RUN`; existing data is unaffected"
+FREE_SPACE_HINT = "free up space with `graft prune --older-than 7d` or `graft rm RUN`; existing data is unaffected"
 
 
 class NoRoom(Rejected):
@@ -243,7 +243,7 @@ class NoRoom(Rejected):
     exit_code = 1
     REASON = "store_full"
 
-    def __init__(self, message: str, *, hint: str | None = MAKE_ROOM) -> None:
+    def __init__(self, message: str, *, hint: str | None = FREE_SPACE_HINT) -> None:
         super().__init__(message, reason=self.REASON, hint=hint)
 
 

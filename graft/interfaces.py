@@ -56,7 +56,7 @@ class Switch(msgspec.Struct, frozen=True):
     keep_log: bool = False
 
 
-class Turn(msgspec.Struct, frozen=True):
+class WriteBatch(msgspec.Struct, frozen=True):
     """A batch of writes to the log and the state. Each of the two parts is atomic.
 
     The log is written first, so a crash or a full disk may leave only that part. The order is: truncate, append,
@@ -77,6 +77,9 @@ class Turn(msgspec.Struct, frozen=True):
     staging: Sequence[Change] = ()  # spare rows
     switch: Switch | None = None
     sweep: bool = False  # remove a bounded number of spare rows
+
+
+Turn = WriteBatch  # the released name
 
 
 class Dump(msgspec.Struct, frozen=True):
@@ -133,7 +136,7 @@ class Store(Reader, Protocol):
     The store accepts writes well beyond its quota, so callers must check `usage` before admitting new work.
     """
 
-    def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
+    def commit(self, batch: WriteBatch, staged: Callable[[], None] | None = None) -> None:
         """Write a batch and block until it is durable.
 
         `staged` is called in this thread when only the sync remains, unless the batch is empty or rejected. A busy

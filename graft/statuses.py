@@ -64,7 +64,7 @@ ACTIVE: Final[frozenset[str]] = frozenset(status for status, info in STATUSES.it
 # Pause reasons. A paused run starts no steps, and its deadlines are suspended.
 
 Pause = Literal["person", "interrupted", "store_full", "internal"]
-PERSON: Final = "person"
+MANUAL: Final = "person"
 INTERRUPTED: Final = "interrupted"
 STORE_FULL: Final = "store_full"
 INTERNAL: Final = "internal"

@@ -31,7 +31,7 @@ WINDOW = 110  # maximum width of a source excerpt
 
 
 @frozen
-class SourcePlace:
+class SourceLocation:
     """A source span. Lines and columns are 1-based and count characters; `end_column` is exclusive."""
 
     file: str
@@ -47,7 +47,7 @@ class SourceText(Protocol):
     @property
     def name(self) -> str: ...
 
-    def place(self, at: At, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+    def locate(self, at: At, part: Part, span: tuple[int, int] | None) -> SourceLocation:
         """Resolve `at`, optionally narrowed to the offsets `span` within its string value."""
         ...
 
@@ -57,7 +57,7 @@ class Note:
     """Additional context for a diagnostic, with an optional source excerpt."""
 
     message: str
-    place: SourcePlace | None = None
+    place: SourceLocation | None = None
 
 
 @frozen
@@ -98,14 +98,14 @@ class DiagnosticReport:
     """The diagnostics of one source. To bound memory, only the first MAX_STORED are stored."""
 
     source: SourceText
-    found: list[_Pending] = field(factory=list)
+    pending: list[_Pending] = field(factory=list)
     errors: int = 0
     uncounted: int = 0  # diagnostics beyond MAX_STORED
 
     @property
     def full(self) -> bool:
         """True if further diagnostics are only counted."""
-        return len(self.found) >= MAX_STORED
+        return len(self.pending) >= MAX_STORED
 
     def error(
         self,
@@ -126,7 +126,7 @@ class DiagnosticReport:
         if self.full:
             self.uncounted += 1
             return
-        self.found.append(
+        self.pending.append(
             _Pending(code, message, at, part, span, expected, got, suggestion, tuple(notes), severity, label)
         )
 
@@ -139,7 +139,7 @@ class DiagnosticReport:
 
     def diagnostics(self) -> list[Diagnostic]:
         """Return the first MAX_SHOWN distinct diagnostics in source order, followed by a count of the rest."""
-        unique = {self._diagnostic(pending): None for pending in self.found}
+        unique = {self._diagnostic(pending): None for pending in self.pending}
         name = self.source.name
         ordered = sorted(
             unique,
@@ -171,11 +171,11 @@ class DiagnosticReport:
         return [*ordered[:MAX_SHOWN], extra]
 
     def _diagnostic(self, pending: _Pending) -> Diagnostic:
-        location = self.source.place(pending.at, pending.part, pending.span)
+        location = self.source.locate(pending.at, pending.part, pending.span)
         notes = tuple(
             Note(note)
             if isinstance(note, str)
-            else Note(note[0], (note[3] or self.source).place(note[1], note[2], None))
+            else Note(note[0], (note[3] or self.source).locate(note[1], note[2], None))
             for note in pending.notes
         )
         return Diagnostic(
@@ -225,7 +225,7 @@ def _render_one(diagnostic: Diagnostic, paint: Any) -> str:
     head = paint(f"{diagnostic.severity}[{diagnostic.code}]", diagnostic.severity) + paint(
         f": {_escape(diagnostic.message)}", "plain"
     )
-    location = SourcePlace(
+    location = SourceLocation(
         diagnostic.file, diagnostic.line, diagnostic.column, diagnostic.end_column, diagnostic.source_line
     )
     lines = [head, *_excerpt(location, gutter, paint, diagnostic.severity, diagnostic.label)]
@@ -249,7 +249,7 @@ def _render_detail(gutter: int, word: str, text: str, paint: Any, style: str) ->
     return [f"{' ' * gutter} {paint('=', 'frame')} {paint(word, style)}: {first}", *(indent + line for line in rest)]
 
 
-def _excerpt(location: SourcePlace, gutter: int, paint: Any, style: str, label: str | None = None) -> list[str]:
+def _excerpt(location: SourceLocation, gutter: int, paint: Any, style: str, label: str | None = None) -> list[str]:
     arrow = " " * gutter + paint("-->", "frame") + f" {_escape(location.file)}:{location.line}:{location.column}"
     if not location.source_line.strip():
         return [arrow]
@@ -265,7 +265,7 @@ def _excerpt(location: SourcePlace, gutter: int, paint: Any, style: str, label: 
     ]
 
 
-def _window(location: SourcePlace) -> tuple[str, int, int]:
+def _window(location: SourceLocation) -> tuple[str, int, int]:
     """Crop a long line around the span, and return it with the adjusted offsets."""
     line, start, end = location.source_line, location.column - 1, location.end_column - 1
     if len(line) <= WINDOW:

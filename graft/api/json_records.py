@@ -146,8 +146,8 @@ def status_record(status: ClusterStatus) -> dict[str, Any]:
 
 
 def member_record(member: MemberView, *, stale: bool) -> dict[str, Any]:
-    heard = None if member.heard_seconds is None else round(member.heard_seconds, 3)
-    return _fields(member, live=None if member.unknown else member.live, heard_seconds=heard, stale=stale)
+    contact_seconds = None if member.heard_seconds is None else round(member.heard_seconds, 3)
+    return _fields(member, live=None if member.unknown else member.live, heard_seconds=contact_seconds, stale=stale)
 
 
 def masked_params(view: RunView) -> dict[str, Any]:

@@ -42,7 +42,7 @@ from graft.platform.processes import signal_name
 from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
 from graft.service.local import LocalService
-from graft.storage import LOCK, held_by, read_holder
+from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.logs.descriptors import private_streams
@@ -333,7 +333,7 @@ async def with_detached(location: Location, notify: Notify, body: Body, *, for_s
                 return await body(client)
         except Unreachable:
             if trio.current_time() > free_at + START_SECONDS:
-                raise _unresponsive_error(held_by(data, read_holder(data / LOCK))) from None
+                raise _unresponsive_error(held_by(data, read_lock_owner(data / LOCK))) from None
         if child is not None and (status := child.poll()) is not None:
             child, failures = None, failures + bool(status)
             if failures == DAEMON_ATTEMPTS:

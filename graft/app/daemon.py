@@ -19,7 +19,7 @@ from graft.app.connection import POLL_SECONDS, open_as_owner, run_in_loop
 from graft.app.interrupts import Interrupts
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.socket import SOCKET_NAME
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from graft.worker.hosts.caller import CallerEnvironment
 
 IDLE_SECONDS: Final = 5.0
@@ -61,7 +61,7 @@ def main() -> int:
     except GraftError as error:
         if isinstance(error, StoreHeld):
             # Losing the race is fine, unless the owner is on another machine or only an orphan still holds its lock.
-            owner = read_holder(data / LOCK)
+            owner = read_lock_owner(data / LOCK)
             if owner is None or owner.closed_at is not None or owner.is_alive():
                 return exit_codes.SUCCEEDED
         _log("\n  ".join([f"error: {error.message}", *(error.hint or "").splitlines()]))

@@ -36,9 +36,9 @@ def require_data_directory(data: str) -> Path:
 
 def has_owner(data: str) -> bool:
     """Return whether a process owns the data directory, as far as this machine can tell."""
-    from graft.storage.lock import LOCK, is_owned, read_holder
+    from graft.storage.lock import LOCK, is_owned, read_lock_owner
 
-    return is_owned(Path(data, LOCK), read_holder(Path(data, LOCK)))
+    return is_owned(Path(data, LOCK), read_lock_owner(Path(data, LOCK)))
 
 
 def has_scheduler(data: str) -> bool:
@@ -53,10 +53,10 @@ def is_served(data: str) -> bool:
 
 def owner_command(data: str) -> list[str]:
     """Return the words after `graft` in the command that owns the data directory; empty if there is no owner."""
-    from graft.storage import LOCK, read_holder
+    from graft.storage import LOCK, read_lock_owner
 
-    holder = read_holder(Path(data) / LOCK)
-    return holder.command.split()[1:] if holder is not None and has_owner(data) else []
+    owner = read_lock_owner(Path(data) / LOCK)
+    return owner.command.split()[1:] if owner is not None and has_owner(data) else []
 
 
 def stopped_at(data: str) -> int | None:

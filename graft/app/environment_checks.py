@@ -21,7 +21,7 @@ from graft.formatting import join_names
 from graft.namespaces import stored_name
 from graft.platform.processes import initial_variables
 from graft.statuses import FINAL
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from graft.usercode.environments import ENV_FILE_VARIABLE
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
@@ -103,7 +103,7 @@ class EnvironmentChecks:
         run = await self._service.summary(operation.run_id)
         if run.status in FINAL or isinstance(operation, Pause):
             return isinstance(operation, Upgrade)
-        owner = read_holder(Path(self._location.data, LOCK))
+        owner = read_lock_owner(Path(self._location.data, LOCK))
         has_same_owner = self._service.is_remote and owner is not None and owner.pid == fingerprint.owner_pid
         return run.is_interrupted or not has_same_owner
 
@@ -178,7 +178,7 @@ def _tasks_after(operation: Operation, run: RunView) -> list[tuple[Node, str]]:
 
 
 def _differences_from_owner(data: str) -> list[str]:
-    owner = read_holder(Path(data, LOCK))
+    owner = read_lock_owner(Path(data, LOCK))
     if owner is None or not owner.is_alive() or not (theirs := initial_variables(owner.pid)):
         return []
     names = {os.fsdecode(name) for name, _ in initial_variables(os.getpid()).items() ^ theirs.items()}

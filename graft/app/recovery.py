@@ -18,7 +18,7 @@ from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.result_use import expected_result, readers
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL, INTERRUPTED, PERSON
+from graft.statuses import FINAL, INTERRUPTED, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 async def retry_run(engine: Service, run_id: str, from_node: str | None, reason: str) -> None:
     view = await engine.get(run_id)
-    if view.status not in FINAL and view.paused not in ("", PERSON):  # interrupted
+    if view.status not in FINAL and view.paused not in ("", MANUAL):  # interrupted
         await engine.submit(Resume(run_id))
     path = None if from_node is None else await _resolve_step_path(engine, run_id, from_node)
     await engine.submit(Retry(run_id, path, reason))
@@ -50,7 +50,7 @@ async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
 
 
 async def preview_resolution(
-    source: RunReader, run: str, step_name: str | None, did: bool, result: str | None, remaining: bool = False
+    source: RunReader, run: str, step_name: str | None, had_effect: bool, result: str | None, remaining: bool = False
 ) -> tuple[str, str, str, str]:
     """Validate a resolution and return (run id, step path, description, warning or "")."""
     view, name = await find_target(source, run, step_name)
@@ -68,22 +68,22 @@ async def preview_resolution(
     if view.status in FINAL:
         raise RunConflict(f"run {view.run_id} has already finished: {view.status}")
     path = find_step(view, name)
-    _check_answer(view, path, did, result)
-    warning = _check_missing_result(view, path) if did and not result else ""
-    what = "counts as succeeded" if did else "runs again"
+    _check_answer(view, path, had_effect, result)
+    warning = _check_missing_result(view, path) if had_effect and not result else ""
+    what = "counts as succeeded" if had_effect else "runs again"
     return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}", warning
 
 
-def _answer(did: bool) -> str:
-    return "did" if did else "did_not"
+def _answer(had_effect: bool) -> str:
+    return "did" if had_effect else "did_not"
 
 
-def _check_answer(view: RunView, path: str, did: bool, result: str | None) -> None:
+def _check_answer(view: RunView, path: str, had_effect: bool, result: str | None) -> None:
     """Raise the errors that the engine would. An interrupted step passes, since resuming may make it uncertain."""
     from graft.engine.uncertainty import NOT_UNCERTAIN
     from graft.service.resolution import validate_resolution
 
-    validate_resolution(run_nodes(view)[plan_path(path)], _answer(did), result or "")
+    validate_resolution(run_nodes(view)[plan_path(path)], _answer(had_effect), result or "")
     step = next(scope for scope in walk_steps(view.steps) if scope.path == path)
     if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
         raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
@@ -112,7 +112,9 @@ def _check_missing_result(view: RunView, path: str) -> str:
     return f"warning: {path} gets the result null, but {problem}; give the result with `--result JSON` (or `null`)"
 
 
-async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, result: str | None, reason: str) -> None:
+async def resolve_step(
+    engine: Service, run_id: str, path: str, *, had_effect: bool, result: str | None, reason: str
+) -> None:
     from graft.engine.suspects import MAY_BE_UNDONE
 
     view = await engine.get(run_id)
@@ -121,7 +123,7 @@ async def resolve_step(engine: Service, run_id: str, path: str, *, did: bool, re
         raise RunConflict(f"run {run_id} is {view.reason}", hint=hint)
     if view.paused:
         await engine.submit(Resume(run_id))
-    answer = _answer(did)
+    answer = _answer(had_effect)
     await engine.submit(Resolve(run_id, path=path, answer=answer, reason=reason, result=result or ""))
 
 

@@ -13,7 +13,7 @@ from graft.errors import NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.platform.wall_clock import now_ms
-from graft.statuses import APPROVAL, FINAL, INTERRUPTED, JOB_PREFIX, PERSON
+from graft.statuses import APPROVAL, FINAL, INTERRUPTED, JOB_PREFIX, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary, RunView, StepView
@@ -152,7 +152,7 @@ async def choose_run_to_resume(source: RunReader, name: str | None, notify: Call
             hint = f"rerun its unsuccessful steps with `graft retry {run_id}`" if status != "succeeded" else None
             raise RunConflict(f"run {run_id} has already finished: {status}", hint=hint)
         return run_id
-    live = [run for run in await source.live() if run.paused != PERSON]  # paused runs must be named
+    live = [run for run in await source.live() if run.paused != MANUAL]  # paused runs must be named
     live.sort(key=lambda run: HOOK_MARK in run.run_id)  # prefer a run to its newer hooks
     unfinished = [run.run_id for run in live if run.paused] or [run.run_id for run in live]
     if not unfinished and (paused := [run for run in await source.live() if run.paused]):
@@ -175,7 +175,7 @@ def describe_resume(view: RunView) -> list[str]:
     restarted = [step.path for step in started if step.status in ("running", "queued", "cancelling")]
     total = len(steps) + items
     lines = [f"resume {view.run_id} ({view.name}): {done} of {total} steps have already finished"]
-    if view.paused == PERSON:
+    if view.paused == MANUAL:
         lines.append(f"  it was {view.reason}")
     jobs = {step.path for step in steps if step.reason.startswith(JOB_PREFIX)}
     for label, is_job in (("restarts", False), ("reattaches to", True)):

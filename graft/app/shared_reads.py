@@ -15,7 +15,7 @@ from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
 from graft.service.queries.history import history_of, replay_unapplied
-from graft.storage import LOCK, DiskReader, open_reader, read_holder
+from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
 
 if TYPE_CHECKING:
     from graft.api.inspection import LogSlice
@@ -86,8 +86,8 @@ class SharedReads:
 
     def _current_replay(self, store: DiskReader) -> tuple[Engine, Overlay] | None:
         """Return what a crashed owner left unapplied. This reads the whole log, so it is done once per owner."""
-        store.holder = read_holder(Path(self._data, LOCK))
-        key = store.holder, store.is_held(), store.applied()
+        store.owner = read_lock_owner(Path(self._data, LOCK))
+        key = store.owner, store.is_held(), store.applied()
         if key != self._replay_key:
             self._replay, self._replay_key = replay_unapplied(store), key
         return self._replay

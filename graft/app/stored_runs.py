@@ -18,7 +18,7 @@ from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.platform import LINUX
 from graft.platform.wall_clock import now_ms
 from graft.service.reader import StateReader
-from graft.storage.lock import LOCK, read_holder
+from graft.storage.lock import LOCK, read_lock_owner
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class StoredRuns(StateReader):
         super().__init__(history, now_ms, namespace)
         self._data, self._on_idle = data, on_idle
         # Outside Linux, a reader that outlives a killed owner blocks the next one: see `wait_for_write_lock`.
-        self._owner = None if LINUX else read_holder(Path(data, LOCK))
+        self._owner = None if LINUX else read_lock_owner(Path(data, LOCK))
 
     def _stopped_at(self) -> int | None:
         stopped = stopped_at(self._data)

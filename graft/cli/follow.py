@@ -34,7 +34,7 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.errors import GraftError, RunConflict
 from graft.plan.placement import external_executors
 from graft.platform.wall_clock import now_ms
-from graft.statuses import FINAL, OUTAGE_PREFIX, PERSON
+from graft.statuses import FINAL, MANUAL, OUTAGE_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -218,14 +218,14 @@ async def follow(
     *,
     as_json: bool,
     wait: bool,
-    also_ended: bool = False,
+    show_finished: bool = False,
     verbosity: Verbosity = DEFAULT,
     printed_since: int | None = None,
 ) -> tuple[RunView, int]:
     """Display a run until it finishes, blocks or is interrupted. Return its last state and the exit code.
 
     Events after `after` are applied to `board`, and step output is shown from `printed_since` (Unix milliseconds). With
-    `wait`, timers do not count as blocking; steps that need a user always do. With `also_ended`, the events are shown
+    `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, the events are shown
     even if the run has already finished.
     """
     event_count = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0
@@ -238,7 +238,7 @@ async def follow(
     if verbosity.logs == ALL:
         follower.stream_output(printed_since, in_groups=in_groups)
     with shown:
-        is_over = run.status in FINAL and not also_ended
+        is_over = run.status in FINAL and not show_finished
         interrupted = False if is_over else await follower.run(after, interrupts)
     final = await engine.get(run.run_id, brief=True)
     return final, exit_codes.INTERRUPTED if interrupted else exit_code(final)
@@ -302,7 +302,7 @@ class _Follower:
         interrupts.listen(lambda: later(self._cancel_requested.set), lambda: later(self._stop.cancel))
         if interrupts.count:
             self._cancel_requested.set()
-        if self._board.paused == PERSON:
+        if self._board.paused == MANUAL:
             self._report_paused()
         try:
             return await self._run(after)
@@ -379,7 +379,7 @@ class _Follower:
 
     def _report_paused(self) -> None:
         """Show or clear the notice for a paused run."""
-        if self._board.paused == PERSON and self._wait and not self._cancel_requested.is_set():
+        if self._board.paused == MANUAL and self._wait and not self._cancel_requested.is_set():
             text = f"paused: running steps will finish, the rest wait for `graft unpause {self._run_id}`"
             self._show(lambda screen: screen.notify([(text, "yellow")]))
         elif not self._cancel_requested.is_set():

@@ -95,7 +95,7 @@ async def attach_to_run(
             interrupts,
             as_json=as_json,
             wait=wait,
-            also_ended=new_plan is not None or since is not None,
+            show_finished=new_plan is not None or since is not None,
             verbosity=verbosity,
             printed_since=None if fresh else opened_at or await last_resumed_at(engine, run_id),
         )
@@ -105,7 +105,7 @@ async def attach_to_run(
                 break
             run, board = await _initial_state(engine, run_id)
             final, code = await follow(
-                engine, run, board, after, interrupts, as_json=False, wait=True, also_ended=True, verbosity=verbosity
+                engine, run, board, after, interrupts, as_json=False, wait=True, show_finished=True, verbosity=verbosity
             )
         tails = {} if as_json or code == exit_codes.INTERRUPTED else await fetch_log_tails(engine, final, verbosity)
         try:

@@ -162,7 +162,7 @@ class Client:
         self._read = pb.Read.Value(read.upper())
         self._addresses = parse_addresses(addresses)
         self._security = security
-        self._patience_seconds, self._call_seconds = patience_seconds, call_seconds
+        self._retry_seconds, self._call_seconds = patience_seconds, call_seconds
         self._limits = Limits() if limits is None else limits
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
@@ -180,7 +180,7 @@ class Client:
     @asynccontextmanager
     async def _connect(self) -> AsyncIterator[None]:
         async with open_background_nursery() as nursery:
-            link = self._new_link(self._addresses, nursery, self._patience_seconds)
+            link = self._new_link(self._addresses, nursery, self._retry_seconds)
             self._open = ClientCalls(link, nursery, self._call_seconds, self._read, self._environment)
             yield
 
@@ -519,9 +519,9 @@ class Client:
 
     @contextmanager
     def _link_to(self, address: str) -> Iterator[Link]:
-        links, patience = self._call.member_links, min(self._patience_seconds, MEMBER_TIMEOUT_SECONDS)
+        links, retry_seconds = self._call.member_links, min(self._retry_seconds, MEMBER_TIMEOUT_SECONDS)
         if address not in links:
-            links[address] = self._new_link([address], self._call.nursery, patience)
+            links[address] = self._new_link([address], self._call.nursery, retry_seconds)
         yield links[address]
 
     # Operations

@@ -218,7 +218,7 @@ class _OpenChannel:
 
 
 class Link:
-    """A failover connection that retries for `patience_seconds`, but tries each address at least once."""
+    """A failover connection that retries for `retry_seconds`, but tries each address at least once."""
 
     def __init__(
         self,
@@ -227,13 +227,13 @@ class Link:
         *,
         security: ClientSecurity | None,
         limits: Limits,
-        patience_seconds: float,
+        retry_seconds: float,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> None:
         self.addresses, self.namespace = tuple(addresses), namespace
         self._nursery = nursery
         self._security, self._limits = security, limits
-        self._patience_seconds = patience_seconds
+        self._retry_seconds = retry_seconds
         self._order = list(addresses)  # the address in use comes first, and the one that failed most recently last
         self._quarantined_until = dict.fromkeys(addresses, -math.inf)
         self._is_routed = needs_routing(addresses)  # False once the members turn out to have no regions
@@ -258,10 +258,10 @@ class Link:
         """
         called_at = trio.current_time()
         if streams:
-            return await self._retry(attempt, called_at + self._patience_seconds, streams=True)
+            return await self._retry(attempt, called_at + self._retry_seconds, streams=True)
         await acquire(self._slots)
         try:
-            deadline = max(called_at, self._succeeded_at) + self._patience_seconds
+            deadline = max(called_at, self._succeeded_at) + self._retry_seconds
             if self._outage and self._outage[0] > deadline:
                 raise copy.copy(self._outage[1])
             result = await self._retry(attempt, deadline, streams=False)
@@ -294,7 +294,7 @@ class Link:
                 self.fail_over(channel)
                 attempts += 1
                 if streams and trio.current_time() - tried_at > STEADY_SECONDS:
-                    attempts, deadline, errors = 1, trio.current_time() + self._patience_seconds, AddressErrors()
+                    attempts, deadline, errors = 1, trio.current_time() + self._retry_seconds, AddressErrors()
                 errors.add(address, error)
             except trio.TooSlowError:
                 self.fail_over(channel)

@@ -18,7 +18,7 @@ from graft.api.wire import unpack
 from graft.client.calls import ClientCalls
 from graft.errors import Rejected, RunConflict, UnknownRun, Unreachable, UsageError
 from graft.plan import encode
-from graft.statuses import PERSON
+from graft.statuses import MANUAL
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rate_limits import RATE_LIMITED
@@ -44,7 +44,7 @@ def _has_taken_effect(operation: Operation, run: RunSummary, previous_generation
         case Cancel(path=None):
             return run.status in ("cancelled", "cancelling")
         case Pause():
-            return run.paused == PERSON
+            return run.paused == MANUAL
         case Unpause() | Resume():
             return not run.paused
         case Retry() | Upgrade():

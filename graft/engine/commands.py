@@ -102,7 +102,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
         value, params, outputs    data (JSON)
         sleep, until              number (duration in ms, or Unix ms)
         wait                      data (the question as JSON), reason (its summary)
-        items                     data (JSON), number (item count), given (reused results)
+        items                     data (JSON), number (item count), reused (results)
         done, again               error, if the loop has no iterations left
 
     For a loop, `number` is the iteration count. `priority` and the concurrency `key` apply to steps that proceed.
@@ -115,7 +115,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     reason: str = ""
     error: ErrorRecord | None = None
-    given: tuple[tuple[int, bytes], ...] = ()
+    reused: tuple[tuple[int, bytes], ...] = ()
     priority: int = 0
     key: str = ""
 
@@ -123,7 +123,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 class StartRun(Command):
     """Start a run, or return the existing run with this id.
 
-    `given` holds reused results of root nodes, and `given_items` those of their items, as JSON tables by `each_key`.
+    `reused` holds reused results of root nodes, and `reused_items` those of their items, as JSON tables by `each_key`.
     `excluded` lists root nodes to skip. `decided` holds initial decisions that depend only on the params. For `leader`,
     see `Run.home`. The `audit` record is appended only if the run is created.
     """
@@ -133,12 +133,12 @@ class StartRun(Command):
     plan: str  # hash of a registered plan
     params: bytes  # JSON table
     base: str = ""
-    given: tuple[tuple[int, bytes], ...] = ()
+    reused: tuple[tuple[int, bytes], ...] = ()
     excluded: tuple[int, ...] = ()
-    given_items: Annotated[tuple[tuple[int, bytes], ...], Since(3)] = ()
+    reused_items: Annotated[tuple[tuple[int, bytes], ...], Since(3)] = ()
     key: str = ""  # the evaluated `concurrency.key`
     schedule: Annotated[str, Since(4)] = ""  # the schedule that started it
-    moment: int = 0  # the scheduled time (Unix ms)
+    scheduled_time: int = 0  # the scheduled time (Unix ms)
     no_cache: Annotated[bool, Since(4)] = False  # ignore cached results
     decided: Annotated[tuple[Decision, ...], Since(6)] = ()
     leader: Annotated[str, Since(10)] = ""
@@ -279,14 +279,14 @@ class CancelRun(Command):
 class PauseRun(Command):
     """Stop starting steps in a run and suspend its engine-time deadlines. Running attempts continue.
 
-    `since` backdates the pause (Unix ms). For a manual pause, `why` records the user and their note.
+    `since` backdates the pause (Unix ms). For a manual pause, `note` records the user and their note.
     """
 
     tag = 8
     run: int
     reason: str
     since: int = 0
-    why: Annotated[str, Since(3)] = ""
+    note: Annotated[str, Since(3)] = ""
 
 
 class UnpauseRun(Command):
@@ -298,14 +298,14 @@ class UnpauseRun(Command):
     tag = 9
     run: int
     paused_at: int = -1  # `Run.paused_at`, or -1 for any pause
-    why: Annotated[str, Since(3)] = ""  # user and note
+    note: Annotated[str, Since(3)] = ""  # user and note
 
 
 class RetryRun(Command):
     """Start the next generation of a finished run, or reset the retry budget of parked steps.
 
     `scope` and `ordinal` name a step to rerun with its dependents; NONE reruns whatever did not succeed. For
-    `generation`, see `CancelRun`. `why` records the user and their note.
+    `generation`, see `CancelRun`. `note` records the user and their note.
     """
 
     tag = 10
@@ -313,14 +313,14 @@ class RetryRun(Command):
     scope: int
     ordinal: int
     generation: int = 0
-    why: Annotated[str, Since(3)] = ""
+    note: Annotated[str, Since(3)] = ""
     undo_inputs: Annotated[bytes, Since(11)] = b""  # replaces the run's `UNDO_INPUTS` unless empty
 
 
 class UpgradeRun(Command):
     """Move a run to another plan as its next generation. Unchanged steps continue.
 
-    Nodes keep their ordinals in `plan` (`graft.plan.migration`). `again` lists new or changed nodes, and `inside` the
+    Nodes keep their ordinals in `plan` (`graft.plan.migration`). `rerun` lists new or changed nodes, and `inside` the
     nodes that contain changes, as `(block, ordinal)`. They rerun with their dependents. If attempts must stop first,
     the run is paused, the result is False, and the command must be sent again. `params` is a JSON table. An empty
     `base` keeps the current one.
@@ -332,10 +332,10 @@ class UpgradeRun(Command):
     plan: str  # hash of a registered plan
     generation: int  # the generation to upgrade
     params: bytes
-    again: tuple[tuple[int, int], ...] = ()
+    rerun: tuple[tuple[int, int], ...] = ()
     inside: tuple[tuple[int, int], ...] = ()
     base: str = ""
-    why: str = ""  # user and note
+    note: str = ""  # user and note
     undo_inputs: Annotated[bytes, Since(11)] = b""  # replaces the run's `UNDO_INPUTS` unless empty
 
 
@@ -350,9 +350,9 @@ class ResolveStep(Command):
     run: int
     scope: int
     ordinal: int
-    did: bool
+    had_effect: bool
     value: bytes | None = None
-    why: str = ""  # user and note
+    note: str = ""  # user and note
 
 
 class AnswerWait(Command):
@@ -371,7 +371,7 @@ class AnswerWait(Command):
     signal: str = ""
     value: bytes | None = None
     generation: int = 0
-    why: str = ""  # user and note
+    note: str = ""  # user and note
 
 
 # Members and the cluster
@@ -490,7 +490,7 @@ class ClearRun(Command):
     tag = 75
     since_version = 11
     run: int
-    why: str = ""  # user and note
+    note: str = ""  # user and note
 
 
 class ResumeFirings(Command):
@@ -516,7 +516,7 @@ class DeployFlow(Command):
     schedules: tuple[bytes, ...] = ()
     triggers: tuple[bytes, ...] = ()
     retention: tuple[int, int] = (0, 0)
-    why: str = ""
+    note: str = ""
 
 
 class ActivateVersion(Command):
@@ -527,7 +527,7 @@ class ActivateVersion(Command):
     flow: str
     revision: int
     number: int
-    why: str = ""  # user and note
+    note: str = ""  # user and note
 
 
 class RemoveDeployment(Command):
@@ -567,27 +567,27 @@ class PauseSchedule(Command):
     since_version = 4
     schedule: str
     paused: bool
-    why: str = ""  # user and note
+    note: str = ""  # user and note
 
 
 class FireSchedule(Command):
     """Start the run for a scheduled time, if the schedule allows it. Each time is accepted once.
 
-    Without a `run_id`, nothing starts and `why` gives the reason. `missed` counts skipped times. `waits` marks a
+    Without a `run_id`, nothing starts and `reason` says why. `missed` counts skipped times. `is_backfill` marks a
     backfill run, which is queued regardless of `overlap`.
     """
 
     tag = 24
     since_version = 4
     schedule: str
-    moment: int  # ms since the Unix epoch
+    scheduled_time: int  # ms since the Unix epoch
     plan: str  # the schedule's plan, as seen by the proposer
     run_id: str = ""
     params: bytes = b"{}"
     key: str = ""  # as in `StartRun`
     missed: int = 0
-    waits: bool = False
-    why: str = ""
+    is_backfill: bool = False
+    reason: str = ""
 
 
 class FireTrigger(Command):

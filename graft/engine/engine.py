@@ -218,11 +218,11 @@ class Engine:
         pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
         run = admission.add(s, command.run_id, graph, command.base)
         run.request, run.may_repeat = request_digest(command), may_repeat
-        run.schedule, run.scheduled_time, run.backfill = command.schedule, command.moment, command.backfill
+        run.schedule, run.scheduled_time, run.backfill = command.schedule, command.scheduled_time, command.backfill
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
         if command.audit:
             audit.append(s, CHANGES, *command.audit)
-        for ordinal, results in command.given_items:
+        for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         admission.start(s, run, command, overlap)
         if command.decided:
@@ -332,7 +332,7 @@ class Engine:
             return "the run has ended"
         if run.paused:
             return "the run is paused already"
-        pause.pause(self.state, run, command.reason, command.reason, command.since, command.why)
+        pause.pause(self.state, run, command.reason, command.reason, command.since, command.note)
         return None
 
     def _unpause_run(self, command: UnpauseRun) -> str | None:
@@ -341,7 +341,7 @@ class Engine:
             return "the run is not paused"
         if command.paused_at not in (-1, run.paused_at):
             return "the run was paused again since"
-        pause.unpause(self.state, run, command.why)
+        pause.unpause(self.state, run, command.note)
         return None
 
     def _retry(self, command: RetryRun) -> str | None:
@@ -544,9 +544,9 @@ class Engine:
 
 def request_digest(command: StartRun) -> int:
     """Hash a start request, to tell a duplicate from a conflicting use of the same id."""
-    reused: tuple[Any, ...] = (command.given, command.excluded)
-    if command.given_items:  # omitted when empty, to preserve older digests
-        reused = (*reused, command.given_items)
+    reused: tuple[Any, ...] = (command.reused, command.excluded)
+    if command.reused_items:  # omitted when empty, to preserve older digests
+        reused = (*reused, command.reused_items)
     return digest(command.plan.encode() + command.params + repr(reused).encode())
 
 

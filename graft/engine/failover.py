@@ -87,7 +87,7 @@ def clear_run(s: State, command: ClearRun) -> str | None:
     run.cleared = s.meta.failovers
     for step in s.steps_of_run(run.no):
         if step.status == "uncertain" and step.error == suspects.MAY_HAVE_RUN and not s.is_open(step):
-            uncertainty.resolve(s, ResolveStep(*steps.key_of(step), did=False, why=command.why))
+            uncertainty.resolve(s, ResolveStep(*steps.key_of(step), had_effect=False, note=command.note))
     return None
 
 

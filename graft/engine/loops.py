@@ -68,10 +68,10 @@ def continue_loop(s: State, scope: Scope) -> None:
 # Manual retry
 
 
-def iterations_to_rerun(iterations: dict[int, Step], again: set[int], partial: set[int]) -> tuple[set[int], set[int]]:
+def iterations_to_rerun(iterations: dict[int, Step], rerun: set[int], partial: set[int]) -> tuple[set[int], set[int]]:
     """Return the iterations to rerun and to reopen. Everything after the first affected one is rerun."""
-    first = min(again | partial, default=len(iterations))
-    return {i for i in iterations if i > first or (i == first and i in again)}, partial & {first}
+    first = min(rerun | partial, default=len(iterations))
+    return {i for i in iterations if i > first or (i == first and i in rerun)}, partial & {first}
 
 
 def resume(s: State, scope: Scope, retained: int, partial: set[int], *, is_decided: bool) -> None:

@@ -211,8 +211,8 @@ def _start_map(s: State, scope: Scope, decision: Decision) -> None:
     scope.total = scope.remaining = decision.number
     set_map_limits(s, scope)
     scope.items = s.write_value(scope.run, scope.no, NONE, ITEMS, decision.data)
-    if decision.given:
-        _reuse_items(s, scope, dict(decision.given))
+    if decision.reused:
+        _reuse_items(s, scope, dict(decision.reused))
     fill_map(s, scope)
     close_if_done(s, scope)
 

@@ -89,12 +89,12 @@ def resolve(s: State, command: ResolveStep) -> str | None:
         return NOT_UNCERTAIN
     if s.is_open(step):
         return CHECK_IN_PROGRESS
-    reason = command.why or RESOLVED
+    reason = command.note or RESOLVED
     s.edit(step)
     step.child = NONE  # discard the check's result
     step.orphan, step.cleared = 0, s.meta.failovers
     ending = _abandon_job(s, step, reason) if step.job else ""
-    if command.did:
+    if command.had_effect:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
         steps.finish(s, step, "succeeded", reason, value=value)
     elif ending not in ("", steps.RESTART):

@@ -42,7 +42,7 @@ class FunctionParameter:
     many: bool = False  # variadic
 
     @property
-    def wanted(self) -> str:
+    def expected(self) -> str:
         return " or ".join("number" if type_ == "float" else _plain(type_) for type_ in self.accepts)
 
 
@@ -113,7 +113,7 @@ def _count(minimum: int, maximum: int | None) -> str:
 
 def _format_param(param: FunctionParameter) -> str:
     star = "*" if param.many else ""
-    return f"{star}{param.name}: {param.wanted}{'' if param.required or param.many else ' = …'}"
+    return f"{star}{param.name}: {param.expected}{'' if param.required or param.many else ' = …'}"
 
 
 def element(type_: Type) -> Type:

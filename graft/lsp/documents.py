@@ -11,7 +11,7 @@ from attrs import define, field
 
 from graft_dsl.compiler import FlowAnalysis, inspect_text
 from graft_dsl.declarations import FlowDecl
-from graft_dsl.diagnostics import Diagnostic, SourcePlace
+from graft_dsl.diagnostics import Diagnostic, SourceLocation
 from graft_dsl.editor.references import MentionIndex
 from graft_dsl.reader.files import normalize_source
 
@@ -86,7 +86,7 @@ def _units(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode("utf-16-le", "surrogatepass")) // 2
 
 
-def range_of(location: Diagnostic | SourcePlace) -> Range:
+def range_of(location: Diagnostic | SourceLocation) -> Range:
     line = location.source_line
     columns = (location.column - 1, location.end_column - 1)
     start, end = ({"line": location.line - 1, "character": _units(line[:column])} for column in columns)

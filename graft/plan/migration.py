@@ -176,6 +176,6 @@ def _own_definition(plan: Plan, node: Node) -> tuple[Any, ...]:
 def nodes_to_rerun(changes: Iterable[NodeChange]) -> tuple[tuple[tuple[int, int], ...], tuple[tuple[int, int], ...]]:
     """Return the locations of the nodes to rerun, and of the nodes that contain them."""
     changes = list(changes)
-    again = {change.place for change in changes if change.fate in ("new", "changed")}
-    inside = {change.place for change in changes if change.is_inside and change.place not in again}
-    return tuple(sorted(again)), tuple(sorted(inside))
+    rerun = {change.place for change in changes if change.fate in ("new", "changed")}
+    inside = {change.place for change in changes if change.is_inside and change.place not in rerun}
+    return tuple(sorted(rerun)), tuple(sorted(inside))

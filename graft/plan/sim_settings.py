@@ -170,7 +170,7 @@ class RunSpec:
 class FlowInvariant(msgspec.Struct, frozen=True):
     """A user-defined invariant and its source text."""
 
-    moment: InvariantKind
+    kind: InvariantKind
     tree: Tree
     text: str
 

@@ -173,14 +173,14 @@ class ReadIndex(RaftRecord, tag=11):
 
 
 class ReadIndexReply(RaftRecord, tag=12):
-    """The read index for `request` from incarnation `asked_by`. `index` is None if the follower must retry."""
+    """The read index for `request` from incarnation `requested_by`. `index` is None if the follower must retry."""
 
     source: str
     target: str
     incarnation: Number
     term: Number
     request: Number
-    asked_by: Number
+    requested_by: Number
     index: Number | None
 
 

@@ -57,7 +57,7 @@ def flush(s: RaftState) -> None:
 
 
 def handle_read_index_reply(s: RaftState, m: ReadIndexReply) -> None:
-    if m.asked_by != s.incarnation or m.request not in s.follower_reads:
+    if m.requested_by != s.incarnation or m.request not in s.follower_reads:
         return
     requests, _ = s.follower_reads.pop(m.request)
     if m.index is None:

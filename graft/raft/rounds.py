@@ -128,7 +128,7 @@ def reject_reads(s: RaftState, reads: tuple[WaitingRead, ...], reason: str) -> N
 
 
 def _reply(s: RaftState, read: WaitingRead, index: int | None) -> None:
-    s.send(read.source, ReadIndexReply, request=read.request, asked_by=read.incarnation, index=index)
+    s.send(read.source, ReadIndexReply, request=read.request, requested_by=read.incarnation, index=index)
 
 
 def handle_step_down(s: RaftState) -> None:

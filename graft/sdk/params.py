@@ -72,8 +72,12 @@ def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | N
             form = msgspec.json.encode(forms[name]) if is_small else b""
             typed[name] = msgspec.Raw(spill(msgspec.json.encode(stored), payload_store(uploads).write, form))
         if validator is not None and name in validated:
-            found = check_param(validator, escape_input(forms[name]) if stored is None else stored)
-            problems += found if found or stored is not None else _check_restored(validator, value, forms[name])
+            param_problems = check_param(validator, escape_input(forms[name]) if stored is None else stored)
+            problems += (
+                param_problems
+                if param_problems or stored is not None
+                else _check_restored(validator, value, forms[name])
+            )
     json_forms = {name: forms[name] for name in typed}
     return Submission(forms | encoded | typed, json_forms, invalid_params(program.plan, problems))
 

@@ -38,7 +38,7 @@ from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
 from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
-from graft.storage.blobs import PIECE
+from graft.storage.blobs import BLOB_CHUNK_BYTES
 from graft.transport.calls import Caller
 from graft.transport.compatibility import check_get_request
 from graft.transport.methods import METHODS
@@ -318,7 +318,7 @@ def _logs(service: LocalService, request: pb.LogsRequest) -> AsyncGenerator[obje
 async def _file(service: LocalService, request: pb.FileRequest) -> AsyncGenerator[pb.FileChunk, None]:
     async with aclosing(service.file(request.sha256, request.offset, fetch=not request.here)) as chunks:
         async for chunk in chunks:
-            if request.apart and len(chunk) == PIECE:  # large enough for a dedicated connection
+            if request.apart and len(chunk) == BLOB_CHUNK_BYTES:  # large enough for a dedicated connection
                 yield pb.FileChunk(apart=True)  # noqa: ASYNC119 - closed by its caller
                 return
             for offset in range(0, len(chunk), CHUNK_BYTES):

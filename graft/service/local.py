@@ -173,7 +173,7 @@ class LocalService(StateReader):
         self._runs.quotas.check_storage(self.namespace)
 
     async def capacities(self) -> Sequence[MemberCapacity]:
-        return [self._runs.offer]
+        return [self._runs.capacity]
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return self._runs.progress(self._stored(run_id))
@@ -423,23 +423,23 @@ class LocalService(StateReader):
         await self._accept_base(base)
         runs = await self._current_runs()
         await self._check_plan(plan, base, "")
-        await runs.schedule_acts.declare(plan, schedules, base=base, retention=retention)
+        await runs.schedule_operations.declare(plan, schedules, base=base, retention=retention)
         return [schedule.name for schedule in schedules]
 
     async def remove_schedules(self, names: Sequence[str]) -> Sequence[str]:
         runs = await self._current_runs()
-        return self._local(await runs.schedule_acts.remove([*map(self._stored, names)]))
+        return self._local(await runs.schedule_operations.remove([*map(self._stored, names)]))
 
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None:
         runs = await self._current_runs()
-        await runs.schedule_acts.pause(self._stored(name), reason, undo=undo, by=self._user)
+        await runs.schedule_operations.pause(self._stored(name), reason, undo=undo, by=self._user)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         runs = await self._current_runs()
-        return self._local(await runs.schedule_acts.backfill(self._stored(name), times, parallel, by=self._user))
+        return self._local(await runs.schedule_operations.backfill(self._stored(name), times, parallel, by=self._user))
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         runs = await self._current_runs()
         return self._local(
-            await runs.schedule_acts.trigger(self._stored(name), self._new_run_id(run_id), by=self._user)
+            await runs.schedule_operations.trigger(self._stored(name), self._new_run_id(run_id), by=self._user)
         )

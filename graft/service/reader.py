@@ -93,7 +93,7 @@ class StateReader(ABC):
         """Yield the number of each examined run, with its summary if it matches. Numbers are cursors for `below`."""
         stopped_at = self._stopped_at()
         query = evolve(query, prefix=self._stored(query.prefix), name=self._stored(query.name))
-        return self._history.found(
+        return self._history.search(
             query, self._now(), below, lambda run: _mark(stopped_at, self._local(run)), self.namespace
         )
 

@@ -29,7 +29,7 @@ from graft.engine.commands import (
     StartRun,
     UnpauseRun,
 )
-from graft.engine.driver.environment import Offer
+from graft.engine.driver.environment import Capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_of
 from graft.engine.driver.state.evaluation import concurrency_key
@@ -68,7 +68,7 @@ from graft.service.receipts import Receipts
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
 from graft.service.upgrades import check_approvals, check_reused_results, plan_upgrade
-from graft.statuses import FINAL, INTERRUPTED, PERSON, STORE_FULL
+from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.service.tokens import TokenOperations
@@ -105,12 +105,14 @@ class Runs(RunReader):
         self._id_suffixes = _id_suffixes()
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
-        self.schedule_acts = ScheduleOperations(host, self._plans, self.start_run)
+        self.schedule_operations = ScheduleOperations(host, self._plans, self.start_run)
 
     @property
-    def offer(self) -> Offer:
+    def capacity(self) -> Capacity:
         """The slots, labels and machine resources of this member."""
-        return self._host.orchestrator.offer
+        return self._host.orchestrator.capacity
+
+    offer = capacity  # the released name
 
     @property
     def is_standalone(self) -> bool:
@@ -253,7 +255,7 @@ class Runs(RunReader):
     async def _wait_for_batch(self, run: Run, seconds: float) -> None:
         if seconds and not self._is_finished(run):
             with trio.move_on_after(seconds):
-                await self._host.watchers.wait_ended(run.no)
+                await self._host.watchers.wait_finished(run.no)
 
     def _is_finished(self, run: Run) -> bool:
         """Return whether the run has finished, without reading the store while it is in memory."""
@@ -264,14 +266,14 @@ class Runs(RunReader):
         """Wait until the run finishes, even if it needs user input first."""
         run = self._run(run_id)
         while not self._is_finished(run):
-            await self._host.watchers.wait_ended(run.no)
+            await self._host.watchers.wait_finished(run.no)
 
     async def wait(self, run_id: str) -> RunView:
         """Wait until the run finishes or needs user input, and return it."""
         run = self._run(run_id)
         while self._run(run_id).status not in FINAL:
             with trio.move_on_after(POLL_SECONDS) as scope:
-                await self._host.watchers.wait_ended(run.no)
+                await self._host.watchers.wait_finished(run.no)
             if scope.cancelled_caught and self._only_waits(run.no) and self.summary(run_id).waiting is not None:
                 break
         return await load_run(self.run_view(run_id), self._open_blob)
@@ -359,7 +361,7 @@ class Runs(RunReader):
         run = self._run(run_id)
         new_plan, command = plan_upgrade(self._values, run, plan, base, keep, format_attribution(by, reason), data)
         check_approvals(self.run_view(run_id, brief=True), plan, by, roles)
-        rerun = [names_of(new_plan.root)[number] for block, number in (*command.again, *command.inside) if block == 0]
+        rerun = [names_of(new_plan.root)[number] for block, number in (*command.rerun, *command.inside) if block == 0]
         await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], rerun)
         await self._plans.register(new_plan, None)
         while True:
@@ -477,14 +479,14 @@ class Runs(RunReader):
         run, host = self._run(run_id), self._host
         if run.paused:
             raise RunConflict(f"run {run.id} is already paused: {run.pause_note or run.paused}")
-        command = PauseRun(run.no, PERSON, 0, format_attribution(by, reason), **host.stamp())
+        command = PauseRun(run.no, MANUAL, 0, format_attribution(by, reason), **host.stamp())
         rejection = (await host.submitter.request(command)).refused
-        self._raise_if_rejected(rejection, run, run.status not in FINAL and self._run(run_id).paused == PERSON)
+        self._raise_if_rejected(rejection, run, run.status not in FINAL and self._run(run_id).paused == MANUAL)
 
     async def unpause(self, run_id: str, reason: str = "", *, by: str = "") -> None:
         """Continue a run that a user paused. Raises RunConflict for any other run."""
         run = self._run(run_id)
-        if run.status not in FINAL and run.paused != PERSON:
+        if run.status not in FINAL and run.paused != MANUAL:
             description = f"it is on hold: {run.paused}" if run.paused else "it is running"
             hint = f"`graft resume {run.id}` continues it" if run.paused == INTERRUPTED else None
             raise RunConflict(f"run {run.id} was not paused by a user: {description}", hint=hint)
@@ -493,7 +495,7 @@ class Runs(RunReader):
     async def resume(self, run_id: str, *, by: str = "") -> None:
         """Continue an interrupted or paused run."""
         run = self._run(run_id)
-        await self._unpause(run, format_attribution(by) if run.paused == PERSON else "")
+        await self._unpause(run, format_attribution(by) if run.paused == MANUAL else "")
 
     async def _unpause(self, run: Run, description: str) -> None:
         description = description if description and self._supports_attribution() else ""
@@ -503,7 +505,7 @@ class Runs(RunReader):
 
     def _supports_attribution(self) -> bool:
         """Return whether the cluster version can record who retried or resumed a run."""
-        return self._host.driver.version >= PauseRun.field_versions["why"]
+        return self._host.driver.version >= PauseRun.field_versions["note"]
 
     async def remove(self, run_ids: Sequence[str], reason: str = "", *, by: str = "") -> list[str]:
         """Delete finished runs with their hooks and data, and return the ids of those that existed.
@@ -545,7 +547,7 @@ class Runs(RunReader):
 
     def interrupted(self) -> list[str]:
         """Return the ids of the runs that an earlier process left unfinished, oldest first."""
-        return [run.id for run in self._host.engine.state.live_runs() if run.paused not in ("", PERSON)]
+        return [run.id for run in self._host.engine.state.live_runs() if run.paused not in ("", MANUAL)]
 
     def progress(self, run_id: str) -> tuple[StepProgress, ...]:
         """Return the latest heartbeat of each step that is running on this member."""

@@ -73,7 +73,7 @@ def plan_upgrade(
 
 def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str, Any]:
     """Adapt the run's params to the new flow: drop removed ones, and apply the defaults of new ones."""
-    current = decrypt(values.sealer, run.id, old.root.params, values.params(run.no, 0))
+    current = decrypt(values.cipher, run.id, old.root.params, values.params(run.no, 0))
     names = {param.name for param in new.root.params}
     heading = f"the params of run {run.id} do not match the new flow:"
     retained = {name: value for name, value in current.items() if name in names}

@@ -166,14 +166,19 @@ class CapacitySimulation:
         self._busy = Counter[str]()
         self._load: list[Load] = []
         self._last = 0  # the last time that a run or attempt finished
-        for id, offer in required_capacities(plans.values(), setup).items():
-            labels = tuple(sorted(offer.labels.items()))
-            resources = tuple((name, UNLIMITED) for name in sorted(offer.resources))
+        for id, capacity in required_capacities(plans.values(), setup).items():
+            labels = tuple(sorted(capacity.labels.items()))
+            resources = tuple((name, UNLIMITED) for name in sorted(capacity.resources))
             member = RegisterMember(
-                id, 1, offer.slots, labels=labels, version=offer.version, rules=RULES, resources=resources
+                id, 1, capacity.slots, labels=labels, version=capacity.version, rules=RULES, resources=resources
             )
             self._pending.append(
-                replace(member, zone=offer.zone, executors=offer.executors, hourly_cost=round(hourly_cost * MILLIONTHS))
+                replace(
+                    member,
+                    zone=capacity.zone,
+                    executors=capacity.executors,
+                    hourly_cost=round(hourly_cost * MILLIONTHS),
+                )
             )
 
     def simulate(self) -> CapacityResult:

@@ -22,7 +22,7 @@ from typing import Self
 from attrs import Factory, define
 
 from graft.errors import StorageError, StoreFull
-from graft.interfaces import Dump, Turn
+from graft.interfaces import Dump, WriteBatch
 from graft.raft.driver.hard_state import decode_hard_state
 from graft.raft.records import HardState
 from graft.sim.rng import SplitMix
@@ -58,7 +58,9 @@ class DiskImage(SimulatedStore):
         bounds, image = store.bounds(), cls()
         entries = store.entries(1, bounds.last, max_bytes=1 << 40)
         with store.dump() as dump:
-            image.commit(Turn(entries, hard_state=store.hard_state(), changes=list(dump.rows), applied=dump.applied))
+            image.commit(
+                WriteBatch(entries, hard_state=store.hard_state(), changes=list(dump.rows), applied=dump.applied)
+            )
         return image
 
     @property
@@ -82,20 +84,20 @@ class DiskImage(SimulatedStore):
         other.terms, other.corrupt, other.torn = list(self.terms), set(self.corrupt), set(self.torn)
         return other
 
-    def _write(self, turn: Turn) -> None:
-        super()._write(turn)
-        if turn.truncate_from is not None:
-            del self.terms[turn.truncate_from - self.first :]
-            self._keep_damage(0, turn.truncate_from)
-        for entry in turn.entries:
+    def _write(self, batch: WriteBatch) -> None:
+        super()._write(batch)
+        if batch.truncate_from is not None:
+            del self.terms[batch.truncate_from - self.first :]
+            self._keep_damage(0, batch.truncate_from)
+        for entry in batch.entries:
             self.terms.append(entry.term)
-        for entry in turn.repaired:
+        for entry in batch.repaired:
             assert self.stored_term(entry.index) == entry.term, f"repair of a missing entry: {entry}"
             self.corrupt.discard(entry.index)
             self.torn.discard(entry.index)
-        if turn.hard_state is not None:
-            self.hard, _ = decode_hard_state(turn.hard_state)
-        if turn.switch is not None and not turn.switch.keep_log:
+        if batch.hard_state is not None:
+            self.hard, _ = decode_hard_state(batch.hard_state)
+        if batch.switch is not None and not batch.switch.keep_log:
             self.terms.clear()
         bounds = self._bounds
         if bounds.first != self.first:
@@ -195,7 +197,7 @@ class MemberDisk:
         self.image, self.starts = DiskImage(), 0
         self.snapshots.discard()
 
-    def commit(self, batch: Turn, rng: SplitMix) -> None:
+    def commit(self, batch: WriteBatch, rng: SplitMix) -> None:
         """Write a batch, applying any pending fault. Raises `StorageError`."""
         trouble, image = self.faults, self.image
         if trouble.full:

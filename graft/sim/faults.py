@@ -21,28 +21,28 @@ class Fault:
     In the Raft and engine simulators the trigger is the start of the run. Only flows use the fields from `name` on.
 
     Attributes:
-        dice: The seed for the injector's random choices.
+        seed: The seed for the injector's random choices.
         name: The name by which `graft sim --only` selects the fault.
-        moment: The trigger, as an index into the flow's injection points.
+        point: The trigger, as an index into the flow's injection points.
         step: The path of the step that fails.
         times: The number of consecutive attempts that fail.
         member: The target member. If empty, one is chosen at random.
-        act: An operation of `member`, such as `write3`, that triggers the fault instead of `moment`.
+        operation: An operation of `member`, such as `write3`, that triggers the fault instead of `point`.
     """
 
     kind: str
     delay_us: int = 0
     for_us: int = 0
-    dice: int = 0
+    seed: int = 0
     name: str = ""
-    moment: int = 0
+    point: int = 0
     step: str = ""
     times: int = 0
     member: str = ""
-    act: str = ""
+    operation: str = ""
 
     def rng(self) -> SplitMix:
-        return stream(self.dice, self.kind)
+        return stream(self.seed, self.kind)
 
 
 class PowerOff(Exception):

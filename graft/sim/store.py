@@ -10,7 +10,7 @@ from functools import partial
 from typing import Self
 
 from graft.errors import StorageError, StoreFull, SyncFailed
-from graft.interfaces import LogEntry, Turn
+from graft.interfaces import LogEntry, WriteBatch
 from graft.storage.batches import DEFAULT_QUOTA_BYTES
 from graft.storage.memory import MemoryStore
 
@@ -29,29 +29,29 @@ class SimulatedStore(MemoryStore):
         super().__init__(quota_bytes=quota_bytes)
         self.pending_fault = ""
         self.is_full = self.has_failed = self.failed_write_persists = False
-        self.disk: Callable[[Turn, Callable[[], None]], None] | None = None
-        self._dropped: Turn | None = None  # the batch whose sync failed
+        self.disk: Callable[[WriteBatch, Callable[[], None]], None] | None = None
+        self._dropped: WriteBatch | None = None  # the batch whose sync failed
         self._stale: dict[int, LogEntry] = {}  # truncated entries that are still physically present
 
-    def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
+    def commit(self, batch: WriteBatch, staged: Callable[[], None] | None = None) -> None:
         """Write a batch. Retrying a failed sync succeeds without effect, as the kernel has dropped the pages."""
         if self.is_full:
             raise StoreFull("the disk is full")
-        if turn is not self._dropped:
-            super().commit(turn, staged)
+        if batch is not self._dropped:
+            super().commit(batch, staged)
 
-    def _sync(self, turn: Turn) -> None:
+    def _sync(self, batch: WriteBatch) -> None:
         fault, self.pending_fault = self.pending_fault, ""
         self.has_failed |= bool(fault)
         if fault == "eio":
             raise StorageError(fault)
         if not fault or self.failed_write_persists:
             if self.disk is None:
-                super()._sync(turn)
+                super()._sync(batch)
             else:
-                self.disk(turn, partial(super()._sync, turn))
+                self.disk(batch, partial(super()._sync, batch))
         if fault:
-            self._dropped = turn
+            self._dropped = batch
             raise SyncFailed(fault)
 
     def _cut_entry(self, index: int) -> None:

@@ -10,7 +10,7 @@ from graft.lazy_imports import lazy_exports
 if TYPE_CHECKING:
     from graft.storage.check import WalkReport, verify
     from graft.storage.compaction import Compacted, compact
-    from graft.storage.lock import LOCK, Holder, held_by, keep_alive, last_alive, read_holder
+    from graft.storage.lock import LOCK, Holder, held_by, keep_alive, last_alive, read_holder, read_lock_owner
     from graft.storage.memory import MemoryStore
     from graft.storage.memory_snapshots import MemorySnapshots
     from graft.storage.reader import DiskReader, open_reader
@@ -34,12 +34,13 @@ __all__ = [
     "open_reader",
     "open_store",
     "read_holder",
+    "read_lock_owner",
     "verify",
 ]
 __getattr__ = lazy_exports(
     __name__,
     {
-        "lock": ["LOCK", "Holder", "held_by", "keep_alive", "last_alive", "read_holder"],
+        "lock": ["LOCK", "Holder", "held_by", "keep_alive", "last_alive", "read_holder", "read_lock_owner"],
         "compaction": ["Compacted", "compact"],
         "reader": ["DiskReader", "open_reader"],
         "store": ["DiskStore", "open_store"],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from graft.errors import StoreFull
-from graft.interfaces import LogBounds, Turn
+from graft.interfaces import LogBounds, WriteBatch
 
 DEFAULT_QUOTA_BYTES = 16 << 30
 
@@ -18,7 +18,7 @@ SWEEP_STEP = 2000
 MAX_KEY_BYTES = 511
 
 
-def check_batch(bounds: LogBounds, batch: Turn) -> None:
+def check_batch(bounds: LogBounds, batch: WriteBatch) -> None:
     """Raise ValueError if a batch is inconsistent with the log, which indicates a bug in the caller."""
     last = bounds.last
     if batch.truncate_from is not None:
@@ -37,13 +37,13 @@ def check_batch(bounds: LogBounds, batch: Turn) -> None:
         raise ValueError(f"cannot have applied {batch.applied} of {last}: {bounds}")
 
 
-def check_spare(bounds: LogBounds, batch: Turn) -> None:
+def check_spare(bounds: LogBounds, batch: WriteBatch) -> None:
     """Validate a batch's `staging`, `switch` and `sweep` fields."""
     if batch.staging and batch.sweep:
         raise ValueError("cannot stage and sweep rows in one batch")
     if batch.switch is None:
         return
-    if batch != Turn(hard_state=batch.hard_state, switch=batch.switch):
+    if batch != WriteBatch(hard_state=batch.hard_state, switch=batch.switch):
         raise ValueError("a switch can be combined only with a hard state")
     index = batch.switch.index
     if index < bounds.applied or (batch.switch.keep_log and not bounds.first - 1 <= index <= bounds.last):
@@ -55,7 +55,7 @@ def check_key(key: bytes) -> None:
         raise ValueError(f"expected a key of 1 to {MAX_KEY_BYTES} bytes, got {len(key)}")
 
 
-def changes_log(batch: Turn) -> bool:
+def changes_log(batch: WriteBatch) -> bool:
     return bool(
         batch.entries
         or batch.repaired
@@ -66,11 +66,11 @@ def changes_log(batch: Turn) -> bool:
     )
 
 
-def changes_state(batch: Turn) -> bool:
+def changes_state(batch: WriteBatch) -> bool:
     return bool(batch.changes or batch.applied is not None or batch.staging or batch.sweep or batch.switch is not None)
 
 
-def is_empty(bounds: LogBounds, batch: Turn) -> bool:
+def is_empty(bounds: LogBounds, batch: WriteBatch) -> bool:
     """Return whether the batch changes nothing, and so needs no transaction or sync."""
     return not (
         batch.entries
@@ -86,14 +86,14 @@ def is_empty(bounds: LogBounds, batch: Turn) -> bool:
     )
 
 
-def purge_end(bounds: LogBounds, batch: Turn, step: int = PURGE_STEP) -> int:
+def purge_end(bounds: LogBounds, batch: WriteBatch, step: int = PURGE_STEP) -> int:
     """Return the last index to purge, limited by `step` and the previous applied index, or `first - 1` for none."""
     if batch.purge_to is None:
         return bounds.first - 1
     return max(bounds.first - 1, min(batch.purge_to, bounds.applied, bounds.first + step - 1))
 
 
-def bounds_after(bounds: LogBounds, batch: Turn, purged_to: int, purged_term: int) -> LogBounds:
+def bounds_after(bounds: LogBounds, batch: WriteBatch, purged_to: int, purged_term: int) -> LogBounds:
     """Return the log bounds after a validated batch. `purged_term` is the term of entry `purged_to`."""
     if batch.switch is not None:
         index = batch.switch.index
@@ -132,7 +132,7 @@ class Quota(msgspec.Struct, frozen=True):
     def reserve_bytes(self) -> int:
         return min(self.quota_bytes // 8, 64 << 20)
 
-    def limit(self, batch: Turn) -> int | None:
+    def limit(self, batch: WriteBatch) -> int | None:
         """Return the maximum usage in bytes after this batch, or None if it is unlimited."""
         if batch.entries:
             return self.ceiling_bytes - self.reserve_bytes

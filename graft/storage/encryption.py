@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from graft.interfaces import Change, LogEntry, Store, Switch, Turn
+from graft.interfaces import Change, LogEntry, Store, Switch, WriteBatch
 from graft.storage.directory import ENCRYPTED_FORMAT, Layout, read_format
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class StoreCipher:
     def __init__(self, keyring: Keyring) -> None:
         self._log, self._state = keyring.cipher("log"), keyring.cipher("state")
 
-    def encrypt_batch(self, batch: Turn) -> Turn:
+    def encrypt_batch(self, batch: WriteBatch) -> WriteBatch:
         return replace(
             batch,
             entries=batch.entries and self._encrypt_entries(batch.entries),
@@ -68,15 +68,15 @@ def store_cipher(layout: Layout) -> StoreCipher | None:
 def copy_store(source: Store, target: Store) -> None:
     """Copy the log, the hard state and the state to an empty store."""
     bounds = source.bounds()
-    target.commit(Turn(hard_state=source.hard_state(), switch=Switch(bounds.first - 1, bounds.purged_term)))
+    target.commit(WriteBatch(hard_state=source.hard_state(), switch=Switch(bounds.first - 1, bounds.purged_term)))
     while entries := source.entries(target.bounds().last + 1, bounds.last, COPY_BATCH_BYTES):
-        target.commit(Turn(entries=entries))
+        target.commit(WriteBatch(entries=entries))
     rows, size = list[Change](), 0
     with source.dump() as dump:
         for table, key, value in dump.rows:
             rows.append((table, key, value))
             size += len(key) + len(value)
             if size >= COPY_BATCH_BYTES:
-                target.commit(Turn(changes=rows))
+                target.commit(WriteBatch(changes=rows))
                 rows, size = [], 0
-    target.commit(Turn(changes=rows, applied=bounds.applied))
+    target.commit(WriteBatch(changes=rows, applied=bounds.applied))

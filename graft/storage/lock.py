@@ -31,7 +31,7 @@ ORPHAN_TIMEOUT_SECONDS = 2.0
 
 
 @frozen
-class Holder:
+class LockOwner:
     """The current or previous lock owner. `closed_at` is its last transaction if it shut down cleanly."""
 
     pid: int
@@ -43,10 +43,12 @@ class Holder:
     closed_at: int | None = None
 
     @staticmethod
-    def of_this_process(command: str | None) -> Holder:
+    def of_this_process(command: str | None) -> LockOwner:
         pid = os.getpid()
         command_line = command if command is not None else format_command(sys.argv)
-        return Holder(pid, start_time(pid), boot_id(), os.uname().nodename, command_line[:COMMAND_LENGTH], time.time())
+        return LockOwner(
+            pid, start_time(pid), boot_id(), os.uname().nodename, command_line[:COMMAND_LENGTH], time.time()
+        )
 
     def is_alive(self) -> bool:
         """Return whether this exact process is known to be running on this host."""
@@ -70,7 +72,7 @@ def format_command(argv: Sequence[str]) -> str:
 class DirectoryLock:
     """An acquired lock on a data directory."""
 
-    def __init__(self, descriptor: int, owner: Holder, previous: Holder | None) -> None:
+    def __init__(self, descriptor: int, owner: LockOwner, previous: LockOwner | None) -> None:
         self._descriptor = descriptor
         self.owner = owner
         self.previous = previous  # None if the lock file was new or unreadable
@@ -81,7 +83,7 @@ class DirectoryLock:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             _flock(descriptor, path)
-            lock = DirectoryLock(descriptor, Holder.of_this_process(command), _read(descriptor))
+            lock = DirectoryLock(descriptor, LockOwner.of_this_process(command), _read(descriptor))
             lock._write(lock.owner)
         except BaseException:
             os.close(descriptor)
@@ -99,7 +101,7 @@ class DirectoryLock:
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)  # a pool's forked workers may share the descriptor
         os.close(self._descriptor)
 
-    def _write(self, owner: Holder) -> None:
+    def _write(self, owner: LockOwner) -> None:
         data = msgspec.json.encode(asdict(owner)) + b"\n"
         os.pwrite(self._descriptor, data, 0)
         os.ftruncate(self._descriptor, len(data))
@@ -130,7 +132,7 @@ def last_alive(path: Path) -> int | None:
         return None
 
 
-def read_holder(path: Path) -> Holder | None:
+def read_lock_owner(path: Path) -> LockOwner | None:
     """Return the owner recorded in a lock file, or None if it is unreadable."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -142,7 +144,7 @@ def read_holder(path: Path) -> Holder | None:
         os.close(descriptor)
 
 
-def is_owned(path: Path, owner: Holder | None) -> bool:
+def is_owned(path: Path, owner: LockOwner | None) -> bool:
     """Return whether the lock is in use. If its owner is not visible, as in another PID namespace, probe the lock."""
     if owner is None or owner.closed_at is not None:
         return False
@@ -179,21 +181,24 @@ def _flock(descriptor: int, path: Path) -> None:
         time.sleep(0.02)
 
 
-def held_by(directory: Path, holder: Holder | None, *, orphaned: bool = False) -> StoreHeld:
+def held_by(directory: Path, owner: LockOwner | None, *, orphaned: bool = False) -> StoreHeld:
     """Return an error that names the lock owner. `orphaned` means that it died but a child holds the lock."""
     hint = "wait for it to finish, stop it, or choose another directory with --data"
-    if holder is None:
+    if owner is None:
         return StoreHeld(f"{directory} is held by another process", pid=None, hint=hint)
     if orphaned:
-        message = f"{directory} is still held by a child of {holder.describe()}, which has died"
+        message = f"{directory} is still held by a child of {owner.describe()}, which has died"
         hint += "; if that process runs in another PID namespace, it may still be alive"
         return StoreHeld(message, pid=None, hint=hint)
-    return StoreHeld(f"{directory} is held by {holder.describe()}", pid=holder.pid, hint=hint)
+    return StoreHeld(f"{directory} is held by {owner.describe()}", pid=owner.pid, hint=hint)
 
 
-def _read(descriptor: int) -> Holder | None:
+def _read(descriptor: int) -> LockOwner | None:
     try:
         document: Any = msgspec.json.decode(os.pread(descriptor, 1 << 16, 0))
-        return Holder(**document)
+        return LockOwner(**document)
     except (ValueError, TypeError, OSError, RecursionError):
         return None
+
+
+Holder, read_holder = LockOwner, read_lock_owner  # the released names

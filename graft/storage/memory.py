@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from threading import Lock
 from typing import Self
 
+from graft.aliases import renamed_argument
 from graft.errors import StorageError
-from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Turn, Usage
+from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Usage, WriteBatch
 from graft.storage.batches import (
     DEFAULT_QUOTA_BYTES,
     PURGE_STEP,
@@ -43,27 +44,28 @@ class MemoryStore:
         self._used = 0
         self._closed = False
 
-    def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
+    @renamed_argument("turn", "batch")
+    def commit(self, batch: WriteBatch, staged: Callable[[], None] | None = None) -> None:
         with self._committing:
             self._check_open()
-            check_batch(self._bounds, turn)
-            for table, key, _value in (*turn.changes, *turn.staging):
+            check_batch(self._bounds, batch)
+            for table, key, _value in (*batch.changes, *batch.staging):
                 self._tables[table]  # raise KeyError for an unknown table before writing anything
                 check_key(key)
-            if is_empty(self._bounds, turn):
+            if is_empty(self._bounds, batch):
                 return
-            limit = self._quota.limit(turn)
-            if limit is not None and (used := self._used + self._growth(turn)) > limit:
+            limit = self._quota.limit(batch)
+            if limit is not None and (used := self._used + self._growth(batch)) > limit:
                 raise self._quota.full_error(used)
             if staged is not None:
                 staged()
-            self._sync(turn)
+            self._sync(batch)
 
-    def _sync(self, batch: Turn) -> None:
+    def _sync(self, batch: WriteBatch) -> None:
         with self._lock:
             self._write(batch)
 
-    def _growth(self, batch: Turn) -> int:
+    def _growth(self, batch: WriteBatch) -> int:
         total = sum(len(entry.data) for entry in batch.entries)
         for (table, key), value in {(table, key): value for table, key, value in batch.changes}.items():
             old = self._tables[table].get(key)
@@ -71,7 +73,7 @@ class MemoryStore:
             total -= 0 if old is None else len(key) + len(old)
         return total + sum(len(key) + len(value or b"") for _table, key, value in batch.staging)
 
-    def _write(self, batch: Turn) -> None:
+    def _write(self, batch: WriteBatch) -> None:
         if batch.truncate_from is not None:
             for index in range(batch.truncate_from, self._bounds.last + 1):
                 self._cut_entry(index)

@@ -18,7 +18,7 @@ from zlib import crc32
 import lmdb
 
 from graft.errors import StorageError, StoreHeld, StoreReadOnly
-from graft.interfaces import LogBounds, LogEntry, Switch, Turn
+from graft.interfaces import LogBounds, LogEntry, Switch, WriteBatch
 from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.storage.directory import (
@@ -120,10 +120,10 @@ def _copy_log(
             bounds = LogBounds(index + 1, bounds.last, bounds.applied, 0)
             break
     with closing(SegmentLog(DiskFiles(layout.store), layout.root, Watermark())) as log:
-        start = Turn(hard_state=hard_state, switch=Switch(bounds.first - 1, bounds.purged_term))
+        start = WriteBatch(hard_state=hard_state, switch=Switch(bounds.first - 1, bounds.purged_term))
         log.write(start, bounds, generation, lambda: None)
         for entries in _batches(cursor, bounds):
-            log.write(Turn(entries=entries), bounds, generation, lambda: None)
+            log.write(WriteBatch(entries=entries), bounds, generation, lambda: None)
     for file in layout.store.iterdir():
         match_owner(layout, file)
     return log.number

@@ -19,7 +19,7 @@ from graft.storage.encryption import store_cipher
 from graft.storage.environment import open_environment, open_odd_tables
 from graft.storage.failures import translate
 from graft.storage.files import DiskFiles
-from graft.storage.lock import Holder, is_owned, read_holder
+from graft.storage.lock import LockOwner, is_owned, read_lock_owner
 from graft.storage.migration import open_migrated
 from graft.storage.reads import TableReader
 from graft.storage.records import ODD_TABLES
@@ -38,7 +38,7 @@ def open_reader(path: Path | str) -> DiskReader:
     cipher = store_cipher(layout)
     environment, reads, head = open_environment(layout)
     reads.cipher = cipher
-    return DiskReader(layout, environment, reads, head.generation, read_holder(layout.lock))
+    return DiskReader(layout, environment, reads, head.generation, read_lock_owner(layout.lock))
 
 
 def read_log(layout: Layout, watermark: Watermark) -> SegmentLog:
@@ -52,21 +52,26 @@ def read_log(layout: Layout, watermark: Watermark) -> SegmentLog:
 
 
 class DiskReader:
-    """The read side of `graft.interfaces.Store`. `holder` is the last lock owner, which may have exited."""
+    """The read side of `graft.interfaces.Store`. `owner` is the last lock owner, which may have exited."""
 
     def __init__(
-        self, layout: Layout, environment: lmdb.Environment, reads: TableReader, generation: int, holder: Holder | None
+        self,
+        layout: Layout,
+        environment: lmdb.Environment,
+        reads: TableReader,
+        generation: int,
+        owner: LockOwner | None,
     ) -> None:
         self._layout = layout
         self._log: SegmentLog | None = None
         self._environment = environment
         self._reads = reads
         self._generation = generation
-        self.holder = holder
+        self.owner = owner
 
     def is_held(self) -> bool:
-        """Return whether `holder` still holds the directory."""
-        return is_owned(self._layout.lock, self.holder)
+        """Return whether `owner` still holds the directory."""
+        return is_owned(self._layout.lock, self.owner)
 
     def _read_consistently(self, read: Callable[[], T]) -> T:
         """Call `read`, retrying if the owner installs a snapshot in the meantime."""

@@ -25,7 +25,7 @@ from zlib import crc32
 import msgspec
 
 from graft.errors import StoreCorrupt, SyncFailed
-from graft.interfaces import LogBounds, LogEntry, Turn
+from graft.interfaces import LogBounds, LogEntry, WriteBatch
 from graft.platform.files import DISK_FULL_ERRNOS
 from graft.storage.failures import corruption_error
 from graft.storage.files import File, Files
@@ -373,7 +373,7 @@ class SegmentLog:
         location = self._locations[index - self.first]
         return 0 if location is None else location[1].term
 
-    def write(self, batch: Turn, after: LogBounds, generation: int, staged: Callable[[], None]) -> None:
+    def write(self, batch: WriteBatch, after: LogBounds, generation: int, staged: Callable[[], None]) -> None:
         """Write and sync a batch's log changes, which result in the bounds `after`. Call `staged` before the write."""
         entries = batch.entries
         if batch.repaired:
@@ -397,7 +397,7 @@ class SegmentLog:
                 purged.file.close()
                 self._files.remove(purged.name)
 
-    def _start(self, batch: Turn, after: LogBounds) -> int:
+    def _start(self, batch: WriteBatch, after: LogBounds) -> int:
         if batch.switch is not None and not batch.switch.keep_log:
             return after.first
         return self.last + 1 if batch.truncate_from is None else batch.truncate_from
@@ -412,13 +412,13 @@ class SegmentLog:
             newest.file.truncate(newest.end)  # on a full disk, this frees space for the next segment
             newest.allocated = newest.end
         try:
-            self._begin_segment()
+            self._start_segment()
         except OSError as error:
             if not self._segments or error.errno not in DISK_FULL_ERRNOS:
                 raise  # on a full disk, fall back to the current segment
         return self._segments[-1]
 
-    def _begin_segment(self) -> None:
+    def _start_segment(self) -> None:
         """Create a segment, and make its name durable before any frame is written to it."""
         number, salt = self.number + 1, os.urandom(SALT_BYTES)
         name = _segment_name(number)

@@ -27,8 +27,9 @@ from zlib import crc32
 import lmdb
 import msgspec
 
+from graft.aliases import renamed_argument
 from graft.errors import StorageError, StoreCorrupt, StoreFull, SyncFailed
-from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Turn, Usage
+from graft.interfaces import TABLES, Change, Dump, LogBounds, LogEntry, Switch, Usage, WriteBatch
 from graft.platform.files import sync_directory
 from graft.security.keys import KEYRING_FILE, settings_from_environment
 from graft.storage.batches import (
@@ -317,19 +318,20 @@ class DiskStore:
     def is_encrypted(self) -> bool:
         return self._reads.cipher is not None
 
-    def commit(self, turn: Turn, staged: Callable[[], None] | None = None) -> None:
-        has_state = changes_state(turn)
-        with self._writing_state if has_state else _NO_LOCK, self._writing_log if changes_log(turn) else _NO_LOCK:
+    @renamed_argument("turn", "batch")
+    def commit(self, batch: WriteBatch, staged: Callable[[], None] | None = None) -> None:
+        has_state = changes_state(batch)
+        with self._writing_state if has_state else _NO_LOCK, self._writing_log if changes_log(batch) else _NO_LOCK:
             self._check_usable()
             bounds = self.bounds()
-            check_batch(bounds, turn)
-            if is_empty(bounds, turn):
+            check_batch(bounds, batch)
+            if is_empty(bounds, batch):
                 return
             if (cipher := self._reads.cipher) is not None:
-                turn = cipher.encrypt_batch(turn)
+                batch = cipher.encrypt_batch(batch)
             write = self._write_state if has_state else self._write_log
             try:
-                write(turn, self._bounds_after(bounds, turn), staged or _noop)
+                write(batch, self._bounds_after(bounds, batch), staged or _noop)
             except lmdb.BadValsizeError as error:
                 raise ValueError(f"invalid key: {error}") from error
             except (lmdb.Error, OSError) as error:
@@ -338,18 +340,18 @@ class DiskStore:
                 self._failure = error
                 raise
 
-    def _bounds_after(self, bounds: LogBounds, batch: Turn) -> LogBounds:
+    def _bounds_after(self, bounds: LogBounds, batch: WriteBatch) -> LogBounds:
         purged_to = purge_end(bounds, batch, step=UNLIMITED_PURGE)
         purged_term = bounds.purged_term
         if purged_to >= bounds.first:
             purged_term = self._log.term(purged_to)
         return bounds_after(bounds, batch, purged_to, purged_term)
 
-    def _write_log(self, batch: Turn, after: LogBounds, staged: Callable[[], None]) -> None:
+    def _write_log(self, batch: WriteBatch, after: LogBounds, staged: Callable[[], None]) -> None:
         self._check_quota(self._pages, batch)
         self._log.write(batch, after, self._generation, staged)
 
-    def _write_state(self, batch: Turn, after: LogBounds, staged: Callable[[], None]) -> None:
+    def _write_state(self, batch: WriteBatch, after: LogBounds, staged: Callable[[], None]) -> None:
         """Commit a batch that changes the state, writing the log first so that the state is never ahead of it.
 
         A snapshot switch uses the opposite order; `_finish_switch` recovers from a crash between the two writes.
@@ -395,7 +397,7 @@ class DiskStore:
         head = Head(applied, transaction.id(), generation, self._log.number).pack()
         transaction.put(HEAD_KEY, add_checksum(HEAD, HEAD_KEY, head), db=self._reads.database(HEAD))
 
-    def _record_switch(self, transaction: Transaction, batch: Turn) -> None:
+    def _record_switch(self, transaction: Transaction, batch: WriteBatch) -> None:
         """Record a snapshot switch for crash recovery. All its rows must already be staged."""
         record = msgspec.msgpack.encode((batch.switch, batch.hard_state))
         transaction.put(SWITCH_KEY, add_checksum(HEAD, SWITCH_KEY, record), db=self._reads.database(HEAD))
@@ -406,7 +408,7 @@ class DiskStore:
         if log.generation < self._generation:
             record = self._reads.last_switch()
             switch, hard_state = msgspec.msgpack.decode(record, type=tuple[Switch, bytes | None])
-            batch = Turn(hard_state=hard_state, switch=switch)
+            batch = WriteBatch(hard_state=hard_state, switch=switch)
             after = bounds_after(LogBounds(log.first, log.last, self._applied), batch, 0, 0)
             log.write(batch, after, self._generation, _noop)
         if not log.first - 1 <= self._applied <= log.last:
@@ -427,7 +429,7 @@ class DiskStore:
         """Clear the slots of readers in other processes that were killed in the middle of a read."""
         self._environment.reader_check()
 
-    def _check_quota(self, pages: Mapping[str, int], batch: Turn) -> None:
+    def _check_quota(self, pages: Mapping[str, int], batch: WriteBatch) -> None:
         """Raise StoreFull if the batch exceeds its limit. `pages` already includes the batch's state changes."""
         limit = self._quota.limit(batch)
         if limit is None:

@@ -18,7 +18,7 @@ class PeerRpc(RpcEndpoint):
             replies.append(reply)
             replied.set()
 
-        number = self.ask(target, kind, body, on_reply)
+        number = self.request(target, kind, body, on_reply)
         try:
             with trio.move_on_after(seconds):
                 await replied.wait()

@@ -89,7 +89,7 @@ class RpcEndpoint:
             if pending is not None:  # otherwise the request was abandoned
                 pending.take(message)
 
-    def ask(self, target: str, kind: str, body: bytes, take: Callable[[RpcReply], None]) -> int:
+    def request(self, target: str, kind: str, body: bytes, take: Callable[[RpcReply], None]) -> int:
         """Send a request and return its number. The callback runs inside `receive`, if a reply ever arrives."""
         number = self._number = self._number + 1
         self._pending[number] = _Pending(target, take)

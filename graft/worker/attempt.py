@@ -175,10 +175,10 @@ class RunningAttempt:
     # Timeout
 
     def suspend_timeout(self) -> None:
-        """Disable the timeout until `begin_timeout` is called."""
+        """Disable the timeout until `start_timeout` is called."""
         self.scope.deadline = math.inf
 
-    def begin_timeout(self) -> None:
+    def start_timeout(self) -> None:
         if (limit := self.assignment.node.timeout_ms) is not None:
             self.scope.deadline = trio.current_time() + limit / 1000
 

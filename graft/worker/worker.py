@@ -40,16 +40,16 @@ from graft.worker.settings import WorkerSettings
 class Worker:
     """A runner of attempts. Its methods must be called on the Trio thread, and never block.
 
-    If a mock handler is given (`pretend`), it replaces all handlers and the cache is bypassed.
+    If a mock handler is given (`mock_handler`), it replaces all handlers and the cache is bypassed.
     """
 
-    def __init__(self, nursery: trio.Nursery, tools: WorkerResources, pretend: Handler | None = None) -> None:
+    def __init__(self, nursery: trio.Nursery, tools: WorkerResources, mock_handler: Handler | None = None) -> None:
         self._nursery = nursery
         self._context = copy_context()  # attempts must not inherit context variables from the caller of `start`
         self._context.run(current.set, None)
         self._queued = deque[RunningAttempt]()
         self._resources = tools
-        self._mock_handler = pretend
+        self._mock_handler = mock_handler
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
         self._slots = AttemptSlots(file_slots())
         self._unprepared = set(PREPARATIONS)
@@ -60,20 +60,22 @@ class Worker:
         return self._resources.logs
 
     @property
-    def guardian_pid(self) -> int | None:
+    def supervisor_pid(self) -> int | None:
         """The PID of the process supervisor, or None if it is not running."""
         return self._resources.supervisor.pid
 
-    def start(self, assignment: Assignment, settle: Settle, tell: Callable[[ProgressNote], None] | None = None) -> None:
+    def start(
+        self, assignment: Assignment, settle: Settle, on_progress: Callable[[ProgressNote], None] | None = None
+    ) -> None:
         """Run an attempt and call `settle(assignment, outcome)` when it finishes. Duplicate starts are ignored.
 
-        The progress callback `tell` is called at most a few times per second.
+        The progress callback `on_progress` is called at most a few times per second.
         """
         identity = (assignment.key, assignment.token)
         if self._closing or identity in self._attempts:
             return
         attempt = self._attempts[identity] = RunningAttempt(assignment, settle, self._resources)
-        attempt.monitor_heartbeats(tell)
+        attempt.monitor_heartbeats(on_progress)
         self._queued.append(attempt)
         self._context.run(self._nursery.start_soon, self._run_next)
 
@@ -129,7 +131,7 @@ class Worker:
                     self._unprepared.discard(kind)
                 if self._resources.settings.serves_one_run and self._resources.run_directory.enter(assignment):
                     self._resources.process_state.forget_imports()
-                attempt.begin_timeout()
+                attempt.start_timeout()
                 may_reuse = assignment.node.cache is not None and is_real
                 outcome = await (run_cached(attempt, self._execute) if may_reuse else self._execute(attempt))
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
@@ -244,13 +246,15 @@ def _contains_cancelled(group: BaseExceptionGroup[BaseException]) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def open_worker(settings: WorkerSettings | None = None, pretend: Handler | None = None) -> AsyncIterator[Worker]:
+async def open_worker(
+    settings: WorkerSettings | None = None, mock_handler: Handler | None = None
+) -> AsyncIterator[Worker]:
     """Open a worker. On exit, stop all attempts and their processes without settling them.
 
     An exception from the block propagates as is, not wrapped in an exception group.
     """
     try:
-        async with _open_worker(settings or WorkerSettings(), pretend) as worker:
+        async with _open_worker(settings or WorkerSettings(), mock_handler) as worker:
             yield worker
     except BaseExceptionGroup as group:
         error = unwrap_group(group)

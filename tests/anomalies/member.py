@@ -5,7 +5,7 @@ import json
 from graft.api.inspection import AssessmentQuery
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.plan import ErrorRecord
 from graft.platform.system import SystemEntropy
@@ -49,7 +49,7 @@ class ScriptedMember:
     def __init__(self, base, nursery):
         self.base, self.nursery, self.clock, self.worker = base, nursery, ManualClock(), ManualWorker()
         environment = MemberEnvironment(Founding("a"), MemoryStore(), self.clock, SystemEntropy())
-        self.host = Host(environment, Offer((("*", 64),)), strict=True)
+        self.host = Host(environment, Capacity((("*", 64),)), strict=True)
         self.runs = Runs(self.host)
 
     async def serve(self):

@@ -25,7 +25,7 @@ from graft.platform import kubernetes_api
 from graft.raft.driver.hard_state import decode_hard_state
 from graft.service.maintenance.backup_format import MAGIC
 from graft.storage.directory import Layout, read_format
-from graft.storage.lock import read_holder
+from graft.storage.lock import read_lock_owner
 from graft.transport.proto import records_pb2
 
 JSON = b"[" * 30_000
@@ -65,7 +65,7 @@ def test_deeply_nested_file_is_rejected(tmp_path: Path, name: str) -> None:
 
 def test_deeply_nested_lock_file_has_no_owner(tmp_path: Path) -> None:
     (tmp_path / "lock").write_bytes(JSON)
-    assert read_holder(tmp_path / "lock") is None
+    assert read_lock_owner(tmp_path / "lock") is None
 
 
 def test_deeply_nested_kubernetes_error_is_truncated() -> None:

@@ -22,7 +22,7 @@ from graft.api.run_query import RunQuery
 from graft.api.starts import Start
 from graft.app.analysis.run_filter import parse_filter
 from graft.engine.records import BY_TABLE, NONE, PARAMS, RUN_TABLES, decode_record, encode_record, id_key, run_key
-from graft.interfaces import Change, Turn
+from graft.interfaces import Change, WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.service.maintenance.indexer import Indexer
 from graft.service.queries.history import open_history
@@ -93,11 +93,11 @@ def fill(data: Path, count: int) -> None:
     for rows in copies(store, count):
         changes += rows
         if len(changes) > 20_000:
-            store.commit(Turn(changes=changes))
+            store.commit(WriteBatch(changes=changes))
             changes = []
     meta: Any = decode_record("meta", store.get("meta", b"engine") or b"")
     meta.next_run = count + 1
-    store.commit(Turn(changes=[*changes, ("meta", b"engine", encode_record(meta))]))
+    store.commit(WriteBatch(changes=[*changes, ("meta", b"engine", encode_record(meta))]))
     store.close()
 
 
@@ -125,7 +125,7 @@ async def find(data: Path, query: RunQuery) -> tuple[float, int]:
     started = time.perf_counter()
     with open_history(data) as history:
         count = 0
-        async with aclosing(history.found(query, 0)) as matches:
+        async with aclosing(history.search(query, 0)) as matches:
             async for _, summary in matches:
                 count += summary is not None
                 if count == SHOWN:

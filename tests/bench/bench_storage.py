@@ -19,7 +19,7 @@ from pathlib import Path
 
 import lmdb
 
-from graft.interfaces import Change, LogEntry, Turn
+from graft.interfaces import Change, LogEntry, WriteBatch
 from graft.storage import DiskStore, open_store, verify
 from tests.bench.floor import sync_times
 
@@ -57,7 +57,7 @@ def floor(directory: Path) -> float:
 def time_log_batches(directory: Path) -> list[float]:
     """Time write batches of one 150-byte entry."""
     store = open_store(directory)
-    times = milliseconds(lambda n: store.commit(Turn(entries=[LogEntry(n, 1, b"e" * 150)])))
+    times = milliseconds(lambda n: store.commit(WriteBatch(entries=[LogEntry(n, 1, b"e" * 150)])))
     store.close()
     return times
 
@@ -113,16 +113,16 @@ def floor_of_bytes(directory: Path, rows: int, size: int) -> float:
 # Graft's store
 
 
-def large_batch(n: int) -> Turn:
+def large_batch(n: int) -> WriteBatch:
     """Return a batch of 1000 entries and 3000 changes, a third of which overwrite others in the batch."""
     first = 1000 * (n - 1) + 1
     changes: list[Change] = []
     for i in range(1000):
         changes += [("steps", key(n, i), b"s" * 80), ("values", key(n, i), b"v" * 60), ("steps", key(n, i), b"t" * 90)]
-    return Turn(entries=[LogEntry(first + i, 1, b"e" * 150) for i in range(1000)], changes=changes, applied=first)
+    return WriteBatch(entries=[LogEntry(first + i, 1, b"e" * 150) for i in range(1000)], changes=changes, applied=first)
 
 
-def time_batches(directory: Path, make: Callable[[int], Turn], rounds: int) -> tuple[list[float], list[float]]:
+def time_batches(directory: Path, make: Callable[[int], WriteBatch], rounds: int) -> tuple[list[float], list[float]]:
     """Return the milliseconds per commit, in total and up to `staged`."""
     store = open_store(directory)
     ready = iter([make(n) for n in range(1, rounds + 1)])
@@ -144,7 +144,9 @@ def commit_with_busy_thread(directory: Path, handshake: bool) -> float:
     for n in range(1, 6):
         batch, staged, done = large_batch(n), threading.Event(), threading.Event()
 
-        def commit(write_batch: Turn = batch, staged: threading.Event = staged, done: threading.Event = done) -> None:
+        def commit(
+            write_batch: WriteBatch = batch, staged: threading.Event = staged, done: threading.Event = done
+        ) -> None:
             store.commit(write_batch, staged.set)
             done.set()
 
@@ -186,7 +188,7 @@ def many_runs(directory: Path, count: int) -> None:
             changes += [("steps", key(run, i), b"s" * 90) for i in range(5)]
             changes += [("values", key(run, i), b"v" * 60) for i in range(5)]
             changes += [("events", key(run, i), b"e" * 300) for i in range(2)]
-        store.commit(Turn(changes=changes))
+        store.commit(WriteBatch(changes=changes))
     store.close()
     megabytes = (directory / "store" / "data.mdb").stat().st_size >> 20
     os.sync()

@@ -273,7 +273,7 @@ class Chaos:
         if not others:
             return
         other = self.rng.choice(others)
-        await other.member.changes.join(node.id, node.member.incarnation, "voter", node.offer.address)
+        await other.member.changes.join(node.id, node.member.incarnation, "voter", node.capacity.address)
 
     async def remove(self) -> None:
         if len(self.members) <= 3:

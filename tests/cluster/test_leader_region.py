@@ -110,7 +110,7 @@ def test_only_a_region_with_a_voter_is_preferred(role, expected):
 
 async def start_preferring(cluster, *preferences):
     for node, region in zip(cluster.nodes.values(), preferences, strict=True):
-        node.offer = evolve(node.offer, region=REGIONS[node.id], leader_region=region, hourly_cost=5)
+        node.capacity = evolve(node.capacity, region=REGIONS[node.id], leader_region=region, hourly_cost=5)
         await node.start(cluster.founders)
 
 

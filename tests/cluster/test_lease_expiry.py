@@ -13,7 +13,7 @@ def ignore(*arguments):
 def test_expiry_is_reported_if_the_rejection_overtakes_the_timer():
     events, clock = [], SimpleNamespace(monotonic=lambda: 0.0)
     host = SimpleNamespace(
-        observers=[SimpleNamespace(lease_renewed=ignore, lease_ended=lambda running: events.append("expired"))],
+        observers=[SimpleNamespace(lease_renewed=ignore, lease_lost=lambda running: events.append("expired"))],
         driver=SimpleNamespace(when_applied=ignore),
         attempts=SimpleNamespace(running=1),
         lose_attempts=lambda: events.append("attempts lost"),

@@ -245,7 +245,7 @@ async def test_a_member_joins_catches_up_and_takes_work(base: Path) -> None:
         await until(lambda: starts(gate) == 6)  # fills the slots of all three members
         await leader.cut_log()
         node = cluster.add("d")
-        node.offer = leader.offer
+        node.capacity = leader.capacity
         await node.start(())
         await leader.member.changes.join("d", node.member.incarnation, "voter", "d:1")
         await until(lambda: starts(gate) == 8)  # load moves to the member that joined
@@ -371,7 +371,7 @@ async def test_resources_are_registered_once_the_cluster_version_supports_them(b
     """Members register before the version is raised, and again afterwards."""
     async with open_cluster(base, start=False) as cluster:
         for node in cluster.nodes.values():
-            node.offer = evolve(node.offer, resources={"cpu": 2000})
+            node.capacity = evolve(node.capacity, resources={"cpu": 2000})
             await node.start(cluster.founders)
         leader = await cluster.leader()
         members = leader.member.host.engine.state.members

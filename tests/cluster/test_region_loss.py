@@ -95,7 +95,7 @@ async def test_survey_finds_missing_blobs_and_dead_voters(tmp_path, monkeypatch)
         surveys = [start_survey(node) for node in cluster.running]
         assert await surveys[0].report() == RegionReport()
         for node in cluster.running:
-            await node.member.set_capacity(evolve(node.offer, region=node.id))
+            await node.member.set_capacity(evolve(node.capacity, region=node.id))
             if node.id in full_disks:
                 (node.files / kept(node)[0]).unlink()
         await wait_for_loss_of_a("survives", "at_risk", "missing blobs: b (1), c (1)")

@@ -37,7 +37,7 @@ async def primary(base):
     times, config = LeaseTimes(lease=10, grace=1), evolve(CONFIG, election_timeout_seconds=2.0)
     async with open_cluster(base, "a", start=False, files=base / "files", times=times, config=config) as cluster:
         a = cluster["a"]
-        a.offer = evolve(a.offer, region="east")
+        a.capacity = evolve(a.capacity, region="east")
         await a.start(cluster.founders)
         await until(lambda: a.member.host.driver.version == CLUSTER_VERSION)
         await wait_registered(a)
@@ -50,7 +50,7 @@ async def wait_registered(node):
 
 async def add_standby(cluster):
     b = cluster.add("b")
-    b.offer = evolve(b.offer, region="west")
+    b.capacity = evolve(b.capacity, region="west")
     await b.start()
     await cluster["a"].member.changes.join("b", b.member.incarnation, "standby", "b:1")
     await wait_registered(b)
@@ -126,7 +126,7 @@ async def test_failover_drains_steps_survives_a_restart_and_can_be_reversed(tmp_
 async def test_failover_waits_for_the_steps_and_logs_of_an_executor_in_the_old_region(tmp_path, monkeypatch):
     async with primary(tmp_path) as cluster:
         a, b, x = cluster["a"], await add_standby(cluster), cluster.add("x")
-        x.offer = evolve(x.offer, region="east")
+        x.capacity = evolve(x.capacity, region="east")
         await x.start()
         await a.member.changes.join("x", x.member.incarnation, "executor", "x:1")
         await wait_registered(x)
@@ -179,7 +179,7 @@ async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path, stea
         await until(lambda: a.member.host.driver.version == CLUSTER_VERSION)
         for id, role in zip("bcdef", ["voter"] * 2 + ["standby"] * 3, strict=True):
             node = cluster.add(id)
-            node.offer = evolve(node.offer, region="east" if role == "voter" else "west")
+            node.capacity = evolve(node.capacity, region="east" if role == "voter" else "west")
             await node.start()
             await a.member.changes.join(id, node.member.incarnation, role, f"{id}:1")
             await wait_registered(node)

@@ -67,7 +67,7 @@ def test_modified_file_is_not_served(blobs: BlobDirectory, tmp_path: Path) -> No
 
 def test_leftovers_of_a_killed_process_are_cleared(blobs: BlobDirectory) -> None:
     stored_hash = blobs.put([b"data"]).sha256
-    blobs.hand_out(stored_hash, blobs.new_place("a"))
+    blobs.hand_out(stored_hash, blobs.new_path("a"))
     (blobs.directory / ".new-x1").write_bytes(b"half")
     blobs.clear_leftovers()
     assert sorted(os.listdir(blobs.directory)) == [".lock", stored_hash]
@@ -76,7 +76,7 @@ def test_leftovers_of_a_killed_process_are_cleared(blobs: BlobDirectory) -> None
 
 
 def test_new_path_works_before_the_directory_exists(tmp_path: Path) -> None:
-    assert BlobDirectory(tmp_path / "none" / "files").new_place("a/b.txt").name == "b.txt"
+    assert BlobDirectory(tmp_path / "none" / "files").new_path("a/b.txt").name == "b.txt"
 
 
 def test_stray_entries_do_not_crash_cleanup(blobs: BlobDirectory, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,13 +15,13 @@ from obstore.store import MemoryStore
 
 from graft.errors import StoreCorrupt
 from graft.interfaces import Blob, BlobStore
-from graft.storage.blobs import PIECE, BlobDirectory, MemoryBlobs
+from graft.storage.blobs import BLOB_CHUNK_BYTES, BlobDirectory, MemoryBlobs
 from graft.storage.blobs.common import Pins
 from graft.storage.blobs.objects import ObjectBlobs, open_objects
 from tests.support.s3 import s3_bucket
 from tests.support.waiting import pause_sync
 
-DATA = os.urandom(PIECE + 1000)
+DATA = os.urandom(BLOB_CHUNK_BYTES + 1000)
 HASH = sha256(DATA).hexdigest()
 LATER = 1e12
 
@@ -71,7 +71,7 @@ def test_blob_is_retrieved_by_hash(blobs: BlobStore, tmp_path: Path) -> None:
     assert blobs.has(HASH)
     chunks = list(blobs.read(HASH))
     assert b"".join(chunks) == DATA
-    assert max(map(len, chunks)) <= PIECE
+    assert max(map(len, chunks)) <= BLOB_CHUNK_BYTES
     assert b"".join(blobs.read(HASH, 5000)) == DATA[5000:]
     for end in (len(DATA), 2**64 - 1):  # clients may request any offset
         assert list(blobs.read(HASH, end)) == []

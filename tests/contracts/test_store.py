@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from graft.errors import StorageError, StoreFull
-from graft.interfaces import TABLES, LogBounds, LogEntry, Store, Turn
+from graft.interfaces import TABLES, LogBounds, LogEntry, Store, WriteBatch
 from graft.storage.batches import PURGE_STEP
 from tests.support.waiting import until_sync
 
@@ -35,7 +35,7 @@ def test_a_new_store_is_empty(store: Store) -> None:
 
 def test_entries_round_trip(stand: Any) -> None:
     entries = [LogEntry(1, 1, b""), LogEntry(2, 1, b"x" * 100_000), LogEntry(3, 7, bytes(range(256)))]
-    stand.store.commit(Turn(entries=entries))
+    stand.store.commit(WriteBatch(entries=entries))
     for store in stand.before_and_after_a_restart():
         assert store.entries(1, 3) == entries
         assert store.entries(2, 2) == entries[1:2]
@@ -43,60 +43,60 @@ def test_entries_round_trip(stand: Any) -> None:
 
 
 def test_max_bytes_still_returns_at_least_one_entry(store: Store) -> None:
-    store.commit(Turn(entries=some_entries(1, 10, data=b"x" * 100)))
+    store.commit(WriteBatch(entries=some_entries(1, 10, data=b"x" * 100)))
     assert len(store.entries(1, 10, max_bytes=350)) == 3
     assert len(store.entries(1, 10, max_bytes=300)) == 3
     assert len(store.entries(1, 10, max_bytes=1)) == 1
 
 
 def test_entry_range_is_clamped_to_the_bounds(store: Store) -> None:
-    store.commit(Turn(entries=some_entries(1, 10), applied=10))
-    store.commit(Turn(purge_to=4))
+    store.commit(WriteBatch(entries=some_entries(1, 10), applied=10))
+    store.commit(WriteBatch(purge_to=4))
     assert [entry.index for entry in store.entries(0, 99)] == [5, 6, 7, 8, 9, 10]
     assert store.entries(11, 99) == []
     assert store.entries(1, 4) == []
 
 
 def test_truncation_and_append_in_one_batch(stand: Any) -> None:
-    stand.store.commit(Turn(entries=some_entries(1, 5)))
-    stand.store.commit(Turn(truncate_from=3, entries=some_entries(3, 4, term=2, data=b"new")))
+    stand.store.commit(WriteBatch(entries=some_entries(1, 5)))
+    stand.store.commit(WriteBatch(truncate_from=3, entries=some_entries(3, 4, term=2, data=b"new")))
     for store in stand.before_and_after_a_restart():
         assert [(e.index, e.term) for e in store.entries(1, 9)] == [(1, 1), (2, 1), (3, 2), (4, 2)]
         assert store.bounds().last == 4
 
 
 def test_the_whole_unapplied_log_can_be_truncated(store: Store) -> None:
-    store.commit(Turn(entries=some_entries(1, 5)))
-    store.commit(Turn(truncate_from=1))
+    store.commit(WriteBatch(entries=some_entries(1, 5)))
+    store.commit(WriteBatch(truncate_from=1))
     assert store.bounds() == LogBounds(first=1, last=0, applied=0)
-    store.commit(Turn(entries=some_entries(1, 1, term=9)))
+    store.commit(WriteBatch(entries=some_entries(1, 1, term=9)))
     assert store.entries(1, 9) == some_entries(1, 1, term=9)
 
 
 def test_incremental_purge_keeps_the_last_term(stand: Any) -> None:
     count = 2 * PURGE_STEP + 10
-    stand.store.commit(Turn(entries=some_entries(1, count, term=3, data=b""), applied=count))
+    stand.store.commit(WriteBatch(entries=some_entries(1, count, term=3, data=b""), applied=count))
     while (before := stand.store.bounds().first) <= count:
-        stand.store.commit(Turn(purge_to=count))
+        stand.store.commit(WriteBatch(purge_to=count))
         assert stand.store.bounds().first > before
     for store in stand.before_and_after_a_restart():
         assert store.bounds() == LogBounds(first=count + 1, last=count, applied=count, purged_term=3)
-    stand.store.commit(Turn(entries=some_entries(count + 1, count + 1, term=4)))
+    stand.store.commit(WriteBatch(entries=some_entries(count + 1, count + 1, term=4)))
     assert stand.store.entries(0, 1 << 40) == some_entries(count + 1, count + 1, term=4)
 
 
 def test_purge_stops_at_the_applied_index(store: Store) -> None:
-    store.commit(Turn(entries=some_entries(1, 10), applied=6))
-    store.commit(Turn(purge_to=10))
+    store.commit(WriteBatch(entries=some_entries(1, 10), applied=6))
+    store.commit(WriteBatch(purge_to=10))
     assert store.bounds() == LogBounds(first=7, last=10, applied=6, purged_term=1)
-    store.commit(Turn(purge_to=10))
+    store.commit(WriteBatch(purge_to=10))
     assert store.bounds().first == 7
 
 
 def test_batch_operations_apply_in_order(stand: Any) -> None:
-    stand.store.commit(Turn(entries=some_entries(1, 4), applied=3))
+    stand.store.commit(WriteBatch(entries=some_entries(1, 4), applied=3))
     stand.store.commit(
-        Turn(
+        WriteBatch(
             truncate_from=4,
             entries=some_entries(4, 6, term=2),
             hard_state=b"term 2",
@@ -115,32 +115,32 @@ def test_batch_operations_apply_in_order(stand: Any) -> None:
 @pytest.mark.parametrize(
     "batch",
     [
-        Turn(entries=[LogEntry(12, 1, b"")]),
-        Turn(entries=[LogEntry(10, 1, b"")]),
-        Turn(entries=[LogEntry(11, 1, b""), LogEntry(13, 1, b"")]),
-        Turn(truncate_from=5),
-        Turn(truncate_from=12),
-        Turn(truncate_from=8, entries=[LogEntry(11, 1, b"")]),
-        Turn(applied=11),
-        Turn(applied=4),
-        Turn(changes=[("runs", b"", b"v")], applied=7),
-        Turn(changes=[("runs", b"k" * 512, b"v")], applied=7),
-        Turn(changes=[("runs", b"k" * 512, None)], applied=7),
+        WriteBatch(entries=[LogEntry(12, 1, b"")]),
+        WriteBatch(entries=[LogEntry(10, 1, b"")]),
+        WriteBatch(entries=[LogEntry(11, 1, b""), LogEntry(13, 1, b"")]),
+        WriteBatch(truncate_from=5),
+        WriteBatch(truncate_from=12),
+        WriteBatch(truncate_from=8, entries=[LogEntry(11, 1, b"")]),
+        WriteBatch(applied=11),
+        WriteBatch(applied=4),
+        WriteBatch(changes=[("runs", b"", b"v")], applied=7),
+        WriteBatch(changes=[("runs", b"k" * 512, b"v")], applied=7),
+        WriteBatch(changes=[("runs", b"k" * 512, None)], applied=7),
     ],
 )
-def test_batch_inconsistent_with_the_log_writes_nothing(store: Store, batch: Turn) -> None:
-    store.commit(Turn(entries=some_entries(1, 10), applied=5))
+def test_batch_inconsistent_with_the_log_writes_nothing(store: Store, batch: WriteBatch) -> None:
+    store.commit(WriteBatch(entries=some_entries(1, 10), applied=5))
     before = store.bounds()
     with pytest.raises(ValueError, match=r"."):
         store.commit(batch)
     assert store.bounds() == before
     assert store.entries(1, 99) == some_entries(1, 10)
-    store.commit(Turn(entries=some_entries(11, 11), applied=6))
+    store.commit(WriteBatch(entries=some_entries(11, 11), applied=6))
 
 
 def test_an_unknown_table_is_a_key_error_and_writes_nothing(store: Store) -> None:
     with pytest.raises(KeyError):
-        store.commit(Turn(entries=some_entries(1, 1), changes=[("runs", b"k", b"v"), ("log", b"k", b"v")]))
+        store.commit(WriteBatch(entries=some_entries(1, 1), changes=[("runs", b"k", b"v"), ("log", b"k", b"v")]))
     with pytest.raises(KeyError):
         store.get("nonsense", b"k")
     assert store.get("runs", b"k") is None
@@ -151,17 +151,17 @@ def test_an_unknown_table_is_a_key_error_and_writes_nothing(store: Store) -> Non
 
 
 def test_hard_state_is_replaced(stand: Any) -> None:
-    stand.store.commit(Turn(hard_state=b"one"))
-    stand.store.commit(Turn(hard_state=b""))
+    stand.store.commit(WriteBatch(hard_state=b"one"))
+    stand.store.commit(WriteBatch(hard_state=b""))
     assert stand.store.hard_state() == b""
-    stand.store.commit(Turn(hard_state=b"two", applied=0))
+    stand.store.commit(WriteBatch(hard_state=b"two", applied=0))
     assert stand.restart().hard_state() == b"two"
 
 
 def test_the_last_change_of_a_key_wins(stand: Any) -> None:
-    stand.store.commit(Turn(changes=[("runs", b"gone", b"1"), ("runs", b"back", b"1")]))
+    stand.store.commit(WriteBatch(changes=[("runs", b"gone", b"1"), ("runs", b"back", b"1")]))
     stand.store.commit(
-        Turn(
+        WriteBatch(
             changes=[
                 ("runs", b"k", b"1"),
                 ("runs", b"k", b"2"),
@@ -182,20 +182,20 @@ def test_the_last_change_of_a_key_wins(stand: Any) -> None:
 @pytest.mark.parametrize("size", [0, 1, 100, 2000, 2100, 4076, 4077, 5000, 1_000_000])
 def test_values_of_every_size(stand: Any, size: int) -> None:
     value = (bytes(range(256)) * (size // 256 + 1))[:size]
-    stand.store.commit(Turn(changes=[("values", b"k", value)]))
+    stand.store.commit(WriteBatch(changes=[("values", b"k", value)]))
     assert stand.restart().get("values", b"k") == value
 
 
 def test_keys_of_every_size_and_byte(store: Store) -> None:
     keys = [b"\0", b"\0\0", b"\xff", b"\xff" * 511, bytes(range(256))]
-    store.commit(Turn(changes=[("members", k, k) for k in keys]))
+    store.commit(WriteBatch(changes=[("members", k, k) for k in keys]))
     assert store.scan("members") == [(k, k) for k in sorted(keys)]
     assert [store.get("members", k) for k in keys] == keys
 
 
 def test_scan_in_both_directions_with_bounds_and_limit(store: Store) -> None:
     rows = [(key(n), b"%d" % n) for n in range(0, 100, 10)]
-    store.commit(Turn(changes=[("events", k, v) for k, v in reversed(rows)] + [("steps", key(5), b"other")]))
+    store.commit(WriteBatch(changes=[("events", k, v) for k, v in reversed(rows)] + [("steps", key(5), b"other")]))
     for start in (b"", key(0), key(1), key(30), key(90), key(91), b"\xff" * 9):
         for stop in (None, b"", key(0), key(30), key(31), key(90), key(95), b"\xff" * 9):
             expected = [(k, v) for k, v in rows if start <= k and (stop is None or k < stop)]
@@ -207,10 +207,10 @@ def test_scan_in_both_directions_with_bounds_and_limit(store: Store) -> None:
 
 
 def test_empty_batch_writes_nothing(store: Store) -> None:
-    store.commit(Turn(entries=some_entries(1, 3), applied=1))
+    store.commit(WriteBatch(entries=some_entries(1, 3), applied=1))
     before = store.bounds()
     calls: list[int] = []
-    store.commit(Turn(purge_to=0, applied=1, truncate_from=4), lambda: calls.append(1))
+    store.commit(WriteBatch(purge_to=0, applied=1, truncate_from=4), lambda: calls.append(1))
     assert store.bounds() == before
 
 
@@ -222,11 +222,11 @@ def test_staged_is_called_once_before_the_batch_is_visible(store: Store) -> None
         seen.append(store.bounds().last)
         rows.extend(store.scan("runs"))
 
-    store.commit(Turn(entries=some_entries(1, 3), changes=[("runs", b"k", b"v")]), staged)
+    store.commit(WriteBatch(entries=some_entries(1, 3), changes=[("runs", b"k", b"v")]), staged)
     assert seen == [0]
     assert rows == []
     with pytest.raises(ValueError, match="expected entry 4, got 1"):
-        store.commit(Turn(entries=some_entries(1, 3)), lambda: seen.append(-1))
+        store.commit(WriteBatch(entries=some_entries(1, 3)), lambda: seen.append(-1))
     assert seen == [0]
 
 
@@ -253,7 +253,7 @@ def test_reads_from_other_threads_see_the_last_commit(store: Store) -> None:
     until_sync(lambda: reads)
     for n in range(1, 101):
         value = b"%d" % n
-        store.commit(Turn(entries=some_entries(n, n), changes=[("runs", b"a", value), ("runs", b"z", value)]))
+        store.commit(WriteBatch(entries=some_entries(n, n), changes=[("runs", b"a", value), ("runs", b"z", value)]))
     stop.set()
     for thread in threads:
         thread.join()
@@ -276,7 +276,7 @@ def test_full_store_rejects_entries_then_changes_but_can_shrink(
         nonlocal index
         while True:
             store.commit(
-                Turn(
+                WriteBatch(
                     entries=some_entries(index + 1, index + 1, data=b"e" * 1000),
                     changes=[("values", key(index + 1), b"v" * 3000)],
                     applied=index + 1,
@@ -286,7 +286,7 @@ def test_full_store_rejects_entries_then_changes_but_can_shrink(
 
     def use_the_reserve() -> None:
         for n in range(1000):
-            store.commit(Turn(changes=[("steps", key(n), b"s" * 3000)]))
+            store.commit(WriteBatch(changes=[("steps", key(n), b"s" * 3000)]))
 
     with pytest.raises(StoreFull, match="full"):
         fill()
@@ -295,13 +295,13 @@ def test_full_store_rejects_entries_then_changes_but_can_shrink(
     assert store.bounds().last == store.bounds().applied == index
     assert store.get("values", key(index + 1)) is None
     # Applying entries that are already logged may use the reserve.
-    store.commit(Turn(changes=[("steps", key(1), b"s" * 3000)]))
+    store.commit(WriteBatch(changes=[("steps", key(1), b"s" * 3000)]))
     # Voting and freeing space always succeed.
     with pytest.raises(StoreFull):
         use_the_reserve()
-    store.commit(Turn(hard_state=b"a vote"))
-    store.commit(Turn(purge_to=index))
-    store.commit(Turn(changes=[("values", key(n), None) for n in range(1, index + 1)]))
+    store.commit(WriteBatch(hard_state=b"a vote"))
+    store.commit(WriteBatch(purge_to=index))
+    store.commit(WriteBatch(changes=[("values", key(n), None) for n in range(1, index + 1)]))
     assert store.usage().used_bytes < store.usage().quota_bytes
     store = stand.restart()
     first = index
@@ -312,20 +312,20 @@ def test_full_store_rejects_entries_then_changes_but_can_shrink(
 
 def test_usage_grows_and_shrinks(store: Store) -> None:
     empty = store.usage()
-    store.commit(Turn(changes=[("values", key(n), b"v" * 1000) for n in range(1000)]))
+    store.commit(WriteBatch(changes=[("values", key(n), b"v" * 1000) for n in range(1000)]))
     full = store.usage()
     assert full.used_bytes > empty.used_bytes + 900_000
     assert full.quota_bytes == empty.quota_bytes == 1 << 28
-    store.commit(Turn(changes=[("values", key(n), None) for n in range(1000)]))
+    store.commit(WriteBatch(changes=[("values", key(n), None) for n in range(1000)]))
     assert store.usage().used_bytes < 100_000
 
 
 def test_closed_store_raises(store: Store) -> None:
-    store.commit(Turn(hard_state=b"x"))
+    store.commit(WriteBatch(hard_state=b"x"))
     store.close()
     store.close()
     with pytest.raises(StorageError, match="closed"):
-        store.commit(Turn(hard_state=b"y"))
+        store.commit(WriteBatch(hard_state=b"y"))
     with pytest.raises(StorageError, match="closed"):
         store.get("runs", b"k")
     with pytest.raises(StorageError, match="closed"):

@@ -11,7 +11,7 @@ import tomli
 from graft.errors import InvalidFlow
 from graft.plan.quantities import render_duration
 from graft_dsl import Diagnostic, compile_text, render
-from graft_dsl.diagnostics import Note, SourcePlace
+from graft_dsl.diagnostics import Note, SourceLocation
 from graft_dsl.grammar.units import parse_duration, parse_percent, suggest_duration
 from graft_dsl.suggest import closest, format_names, quoted
 
@@ -56,7 +56,7 @@ def test_long_lines_are_cropped_around_the_error() -> None:
 
 def test_color_is_opt_in() -> None:
     diagnostic = Diagnostic(
-        "GR201", "text", "f.toml", 1, 1, 2, "x", notes=(Note("n", SourcePlace("f.toml", 1, 1, 2, "x")),)
+        "GR201", "text", "f.toml", 1, 1, 2, "x", notes=(Note("n", SourceLocation("f.toml", 1, 1, 2, "x")),)
     )
     assert "\x1b" not in render([diagnostic])
     colored = render([diagnostic], color=True)

@@ -77,21 +77,21 @@ def test_string_characters_map_to_source_offsets(raw: str, value: str) -> None:
 
 def test_columns_count_characters_and_lines_end_at_line_breaks() -> None:
     source = TomlSource("f.toml", 'a = "x"\n"ö".b = """\nüü ${ y }\nz"""\n')
-    location = source.place(("ö", "b"), "value", (6, 7))
+    location = source.locate(("ö", "b"), "value", (6, 7))
     assert (location.line, location.column, location.end_column, location.source_line) == (3, 7, 8, "üü ${ y }")
-    location = source.place(("ö", "b"), "value", None)
+    location = source.locate(("ö", "b"), "value", None)
     assert (location.line, location.column, location.end_column) == (2, 9, 12)
-    location = source.place(("ö", "b"), "key", None)
+    location = source.locate(("ö", "b"), "key", None)
     assert (location.line, location.column, location.end_column) == (2, 5, 6)
 
 
 def test_missing_path_falls_back_to_its_parent() -> None:
     source = TomlSource("f.toml", "[a]\nb = 1\n")
-    assert source.place(("a", "c", "d"), "value", None).column == 2
-    assert source.place((), "value", None).line == 1
-    assert source.place(Offset(99, 100), "value", None).line == 3
+    assert source.locate(("a", "c", "d"), "value", None).column == 2
+    assert source.locate((), "value", None).line == 1
+    assert source.locate(Offset(99, 100), "value", None).line == 3
 
 
 def test_table_header_is_preferred_over_an_earlier_mention() -> None:
     source = TomlSource("f.toml", "[a.b]\nx = 1\n[a]\ny = 2\n")
-    assert source.place(("a",), "key", None).line == 3
+    assert source.locate(("a",), "key", None).line == 3

@@ -260,7 +260,7 @@ def test_expected_type_is_enforced(text: str, expected: str) -> None:
 
 def test_mismatch_reports_expected_and_actual_types() -> None:
     (problem,) = check(parse_expression("params.xs"), SCOPE, ("list", "string")).problems
-    assert (problem.message, problem.wanted, problem.got) == (
+    assert (problem.message, problem.expected, problem.got) == (
         "expected list[string], got list[int]",
         "list[string]",
         "list[int]",

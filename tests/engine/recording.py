@@ -89,12 +89,12 @@ async def run(engine: Embedded, flow: Compiled, base: Path, **params: Any) -> st
 async def schedules(engine: Embedded, flow: Compiled, base: Path) -> None:
     """Fire, pause, resume and remove a schedule, let old runs expire, then change the clock."""
     engine.host.start_schedules()
-    await engine.schedule_acts.declare(flow.plan, flow.schedules, base=base)
+    await engine.schedule_operations.declare(flow.plan, flow.schedules, base=base)
     await until(lambda: len(engine.run_ids()) > 1)
-    await engine.schedule_acts.pause("tick", "enough", by="ann")
-    await engine.wait_end(await engine.schedule_acts.trigger("tick"))
-    await engine.schedule_acts.pause("tick", undo=True)
-    await engine.schedule_acts.remove(["tick"])
+    await engine.schedule_operations.pause("tick", "enough", by="ann")
+    await engine.wait_end(await engine.schedule_operations.trigger("tick"))
+    await engine.schedule_operations.pause("tick", undo=True)
+    await engine.schedule_operations.remove(["tick"])
     wall = SystemClock.wall
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(SystemClock, "wall", lambda clock: wall(clock) + HOUR)
@@ -105,8 +105,8 @@ async def backfills(engine: Embedded, flow: Compiled, base: Path) -> None:
     """Release one idempotency key, and queue a backfill under another."""
     for key, release in (("a", False), ("a", True), ("b", False)):
         await engine.receipts.save(key, Receipt("f", "1"), release=release, by="ann")
-    await engine.schedule_acts.declare(flow.plan, flow.schedules, base=base)
-    run_ids = await engine.schedule_acts.backfill("hourly", [HOUR, 2 * HOUR, 3 * HOUR], 2)
+    await engine.schedule_operations.declare(flow.plan, flow.schedules, base=base)
+    run_ids = await engine.schedule_operations.backfill("hourly", [HOUR, 2 * HOUR, 3 * HOUR], 2)
     await engine.receipts.save("b", Receipt("f", "1", b"response"), release=False, by="ann")
     for run_id in run_ids:
         await engine.approve(run_id, "ask")

@@ -10,7 +10,7 @@ import pytest
 from graft.app.analysis.selection import Selection, check_anchors
 from graft.app.analysis.unschedulable import unschedulable_nodes
 from graft.engine.commands import RegisterPlan, SetStandbys, StartRun
-from graft.engine.driver.environment import Offer
+from graft.engine.driver.environment import Capacity
 from graft.errors import UsageError
 from graft.plan import encode
 from graft.sim.engine.runner import check_replay, run_trial, run_world
@@ -158,9 +158,9 @@ def test_undo_without_its_member_can_be_resolved(is_removed):
         harness.cancel(1)
     state = harness.engine.state
     (undo,) = (key for key, step in state.steps.items() if state.is_parked(step))
-    harness.resolve(undo, did=False)
+    harness.resolve(undo, had_effect=False)
     assert state.is_parked(state.steps[undo])
-    harness.resolve(undo, did=True)
+    harness.resolve(undo, had_effect=True)
     assert harness.ended == {"r": "failed" if is_removed else "cancelled"}
 
 
@@ -170,12 +170,12 @@ def test_check_without_its_member_leaves_the_step_to_a_user():
     finish(harness)
     harness.forget(finish(harness, "timed_out"))
     assert harness.statuses()["test"] == "uncertain"
-    harness.resolve(harness.key("test"), did=True)
+    harness.resolve(harness.key("test"), had_effect=True)
     assert harness.statuses()["test"] == "succeeded"
 
 
 def test_single_member_is_warned_about_apart_from():
-    flow, member = plan(build="", test=APART, other="affinity.prefer.apart_from = ['build']"), Offer(())
+    flow, member = plan(build="", test=APART, other="affinity.prefer.apart_from = ['build']"), Capacity(())
     assert list(unschedulable_nodes(flow, [member])) == ["test"]
     assert not unschedulable_nodes(flow, [member, member])
 
@@ -191,7 +191,7 @@ def test_skipped_anchor_imposes_nothing():
 def test_member_of_a_reused_anchor_is_not_guessed(members, expected):
     harness = cluster(members)
     hash = harness.apply(RegisterPlan(encode(plan(build="", test=SAME)), **harness.stamp())).result
-    harness.apply(StartRun("r", hash, b"{}", given=((0, b"1"),), **harness.stamp()))
+    harness.apply(StartRun("r", hash, b"{}", reused=((0, b"1"),), **harness.stamp()))
     assert harness.statuses()["test"] == expected
 
 

@@ -72,12 +72,14 @@ RECORDS: list[Record] = [
     Flow(name="f", runs=2, served=3),
 ]
 COMMANDS: list[Command] = [
-    StartRun("r", "ab", b"{}", given=((0, b"1"), (2, b"2")), excluded=(1, 3), given_items=((4, b"{}"),), now=1, wall=2),
+    StartRun(
+        "r", "ab", b"{}", reused=((0, b"1"), (2, b"2")), excluded=(1, 3), reused_items=((4, b"{}"),), now=1, wall=2
+    ),
     RegisterMember("m", 4, (("*", 1),), labels=(("gpu", ""),), node_types=("run",), rules=1),
     AttemptSettled(1, 0, 2, token=3, status="failed", error=ERROR),
     SucceedAttempts(((1, 0, 2, 3, b"1"), (2, 1, 0, 1, None))),
     Decided(
-        1, 1, (Decision(0, 1, "fail", error=ERROR), Decision(0, 2, "go"), Decision(0, 3, "items", given=((1, b"2"),)))
+        1, 1, (Decision(0, 1, "fail", error=ERROR), Decision(0, 2, "go"), Decision(0, 3, "items", reused=((1, b"2"),)))
     ),
     SetClusterConfig(CONFIG),
     SetClusterConfig(CONFIG, (DeclaredPool("gpu", 2, 50, 1000),)),
@@ -164,14 +166,14 @@ def test_the_last_pause_is_closed_once() -> None:
 
 
 def test_different_requests_have_different_digests() -> None:
-    start = StartRun("r", "ab", b"{}", given=((0, b"1"),), excluded=(1,))
+    start = StartRun("r", "ab", b"{}", reused=((0, b"1"),), excluded=(1,))
     assert request_digest(replace(start, run_id="other", base="/b", now=5)) == request_digest(start)
     for changed in (
         {"plan": "cd"},
         {"params": b"{1}"},
         {"given": ()},
         {"excluded": ()},
-        {"given_items": ((2, b"{}"),)},
+        {"reused_items": ((2, b"{}"),)},
     ):
         assert request_digest(replace(start, **changed)) != request_digest(start)
 

@@ -66,9 +66,9 @@ def test_commands_round_trip_and_need_a_new_cluster(command):
 
 
 def test_only_changed_content_adds_a_version(harness):
-    assert deploy(harness, schedules=(DAILY,), why="first").result == 1
+    assert deploy(harness, schedules=(DAILY,), note="first").result == 1
     harness.reload()
-    assert deploy(harness, schedules=(DAILY,), why="again").result == 1
+    assert deploy(harness, schedules=(DAILY,), note="again").result == 1
     assert harness.engine.state.deployments["flow"].note == "first"
     assert [deploy(harness, **content).result for content in ({}, {"base": "/b"}, {"retention": (1, 0)})] == [2, 3, 4]
 
@@ -146,7 +146,7 @@ def named(**crons):
 def test_a_pause_survives_a_new_version_and_its_rollback(harness, schedules, expected):
     harness.register()
     deploy(harness, schedules=(DAILY, HOURLY))
-    harness.apply(PauseSchedule("flow:daily", paused=True, why="charges twice", **harness.stamp()))
+    harness.apply(PauseSchedule("flow:daily", paused=True, note="charges twice", **harness.stamp()))
     deploy(harness, schedules=schedules)
     assert pauses(harness) == expected
     activate(harness, 1)
@@ -209,7 +209,7 @@ def test_a_rollback_keeps_a_recovery_pause(harness):
 def test_resuming_after_a_recovery_keeps_other_pauses(harness):
     harness.register()
     recover(harness, schedules=named(a="@daily", b="@hourly", c="@weekly"))
-    harness.apply(PauseSchedule("flow:b", paused=True, why="charges twice", **harness.stamp()))
+    harness.apply(PauseSchedule("flow:b", paused=True, note="charges twice", **harness.stamp()))
     declared = encode_schedule(DeclaredSchedule("flow:c", "@weekly", paused=True))
     deploy(harness, schedules=(*named(edited="@monthly"), declared))
     harness.apply(ResumeFirings(**harness.stamp()))

@@ -37,10 +37,10 @@ def test_running_and_later_steps_are_uncertain(driven):
     driven.start(flow(once("a"), task("b", needs=("a",)), once("c", needs=("b",))))
     fail_over(driven)
     assert (uncertain(driven), names(driven)) == (["a"], [])
-    resolve(driven, "a", did=False)
+    resolve(driven, "a", had_effect=False)
     finish(driven, "a", "b")
     assert (uncertain(driven), names(driven)) == (["c"], [])
-    resolve(driven, "c", did=True)
+    resolve(driven, "c", had_effect=True)
     assert driven.ended == {"r": "succeeded"}
     driven.start(flow(once("new")), "new")
     assert names(driven) == ["new"]
@@ -73,7 +73,7 @@ def test_waiters_for_a_concurrency_key(driven, plan):
     driven.start(plan)
     driven.start(plan, "second")
     fail_over(driven)
-    resolve(driven, "a", did=True)
+    resolve(driven, "a", had_effect=True)
     assert (uncertain(driven), names(driven)) == (["a"], [])
     driven.resolve(driven.key("a", run=2), False)
     finish(driven, "a")
@@ -156,7 +156,7 @@ def test_a_backfilled_saga_is_paused(driven):
     driven.timers(2000)
     fail_over(driven)
     plan = driven.apply(RegisterPlan(encode(flow(undone("a"))))).result
-    driven.apply(StartRun("r", plan, b"{}", schedule="hourly", moment=1))
+    driven.apply(StartRun("r", plan, b"{}", schedule="hourly", scheduled_time=1))
     assert_awaits_review(driven)
 
 
@@ -165,7 +165,7 @@ def test_a_saga_cannot_succeed_before_its_review(driven, outcome):
     driven.start(flow(undone("a"), once("b", needs=("a",))))
     finish(driven, "a")
     fail_over(driven)
-    resolve(driven, "b", did=True)
+    resolve(driven, "b", had_effect=True)
     fail_over(driven)
     assert not driven.ended
     if outcome == "succeeded":

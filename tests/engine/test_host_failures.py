@@ -3,7 +3,7 @@
 import pytest
 
 from graft.engine.commands import RULES, RegisterMember, needed_version
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.invariants import check
 from graft.plan import Retry
@@ -63,7 +63,7 @@ def test_after_recovery_timeout_does_not_bound_the_wait_for_a_slot(harness):
 
 def test_before_the_upgrade_is_finalized_the_member_offers_no_slots():
     environment = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
-    orchestrator, harness = Orchestrator(environment, Offer((("*", 4),)), Overlay()), EngineHarness()
+    orchestrator, harness = Orchestrator(environment, Capacity((("*", 4),)), Overlay()), EngineHarness()
     harness.incarnations["a"] = orchestrator.attempts.incarnation
 
     def register(failure):

@@ -18,7 +18,7 @@ from graft.engine.commands import (
     decode_command,
     encode_command,
 )
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import DetachJob
 from graft.engine.jobs import DETACHED, MAX_DETACHMENTS
@@ -127,8 +127,8 @@ def test_interrupted_run_reattaches_only_when_resumed():
     assert (jobs.started, jobs.step.status) == ([], "uncertain")
     jobs.apply(UnpauseRun(1))
     assert (len(jobs.started), jobs.step.status, len(jobs.state.jobs)) == (1, "running", 1)
-    assert not jobs.apply(ResolveStep(*KEY, did=False)).refused
-    assert jobs.apply(ResolveStep(*KEY, did=False)).refused  # the new job is not in doubt
+    assert not jobs.apply(ResolveStep(*KEY, had_effect=False)).refused
+    assert jobs.apply(ResolveStep(*KEY, had_effect=False)).refused  # the new job is not in doubt
 
 
 def test_check_waits_until_the_job_has_ended():
@@ -240,11 +240,11 @@ def test_undo_waits_for_an_unconfirmed_cancellation():
 def test_resolving_abandons_the_job():
     jobs = started()
     jobs.doubt()
-    jobs.apply(ResolveStep(*KEY, did=False))
+    jobs.apply(ResolveStep(*KEY, had_effect=False))
     assert (jobs.step.status, len(jobs.state.jobs)) == ("running", 2)
     jobs.apply(CancelRun(1, NONE, NONE))
     jobs.doubt()
-    jobs.apply(ResolveStep(*KEY, did=False))
+    jobs.apply(ResolveStep(*KEY, had_effect=False))
     assert (jobs.step.status, jobs.state.live_runs()) == ("cancelled", [])
 
 
@@ -259,7 +259,7 @@ def test_step_is_uncertain_if_no_member_can_reattach():
 def test_expired_lease_detaches_a_job_and_renewal_reattaches_it():
     jobs = started()
     environment = MemberEnvironment(Founding("a"), MemoryStore(), SystemClock(), SystemEntropy())
-    orchestrator = Orchestrator(environment, Offer(()), Overlay())
+    orchestrator = Orchestrator(environment, Capacity(()), Overlay())
     attempts = orchestrator.attempts
     attempts.incarnation, attempts.is_serving = 1, True
     for index, data in enumerate(jobs.log, 1):

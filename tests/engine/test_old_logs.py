@@ -37,7 +37,7 @@ OLD: list[tuple[str, Command]] = [
     ("9501010507c4027b7d", RegisterPlan(b"{}", **AT)),
     (
         f"9a01020507a172d940{HASH.encode().hex()}c4027b7da22f62919200c401319101",
-        StartRun("r", HASH, b"{}", base="/b", given=((0, b"1"),), excluded=(1,), **AT),
+        StartRun("r", HASH, b"{}", base="/b", reused=((0, b"1"),), excluded=(1,), **AT),
     ),
     ("9701030507a16d099292a12a0492a372756e02", RegisterMember("m", 9, (("*", 4), ("run", 2)), **AT)),
     (

@@ -302,13 +302,13 @@ class Random(RuleBasedStateMachine):
     def reload(self) -> None:
         self.driven.reload()
 
-    @rule(data=st.data(), did=st.booleans())
-    def resolve(self, data: st.DataObject, did: bool) -> None:
+    @rule(data=st.data(), had_effect=st.booleans())
+    def resolve(self, data: st.DataObject, had_effect: bool) -> None:
         state = self.driven.engine.state
         steps = [key for key, step in state.steps.items() if step.status == "uncertain" or state.is_parked(step)]
         steps = [key for key in steps if not state.is_open(state.steps[key])]
         if steps:
-            assert self.driven.resolve(data.draw(st.sampled_from(sorted(steps))), did).refused is None
+            assert self.driven.resolve(data.draw(st.sampled_from(sorted(steps))), had_effect).refused is None
 
     @rule(data=st.data(), id=st.sampled_from(IDS), refuses=st.booleans())
     def answer(self, data: st.DataObject, id: str, refuses: bool) -> None:

@@ -43,7 +43,7 @@ def test_once_finally_step_becomes_uncertain_only_when_reached(driven: EngineHar
     driven.retry()
     assert (out(driven), uncertain(driven)) == (["a"], [])
     finish(driven, "a")
-    driven.resolve(uncertain(driven)[0], did=True)
+    driven.resolve(uncertain(driven)[0], had_effect=True)
     assert driven.ended == {"r": "succeeded"}
 
 
@@ -66,7 +66,7 @@ def test_once_iterations_become_uncertain_one_at_a_time(driven: EngineHarness) -
     assert driven.ended == {"r": "succeeded"}
     driven.retry(1, 1, 0)
     assert uncertain(driven) == [(1, 1, 0)]
-    driven.resolve((1, 1, 0), did=True)
+    driven.resolve((1, 1, 0), had_effect=True)
     driven.decide(driven.decides[0], "again")
     assert uncertain(driven) == [(1, 1, 1)]
 
@@ -80,7 +80,7 @@ def test_once_step_in_rerun_group_becomes_uncertain(driven: EngineHarness) -> No
     finish(driven, "a")
     assert (out(driven), len(uncertain(driven))) == ([], 1)
     driven.restart()
-    driven.resolve(uncertain(driven)[0], did=False)
+    driven.resolve(uncertain(driven)[0], had_effect=False)
     finish(driven, "pay")
     assert driven.ended == {"r": "succeeded"}
 
@@ -99,7 +99,7 @@ def test_step_from_earlier_generation_is_still_undone(driven: EngineHarness) -> 
 def test_step_resolved_as_not_done_is_not_undone(driven: EngineHarness) -> None:
     driven.start(flow(task("pay", effect="once", undo=BACK)))
     finish(driven, "pay", status="timed_out")
-    driven.resolve((1, 0, 0), did=False)
+    driven.resolve((1, 0, 0), had_effect=False)
     finish(driven, "pay", status="failed")
     assert driven.ended == {"r": "failed"}
 

@@ -543,7 +543,7 @@ def test_stored_values_match_record_digests(driven: EngineHarness) -> None:
 def test_start_reuses_given_results_and_skips_excluded_nodes(driven: EngineHarness) -> None:
     plan = flow(task("a"), task("b"), task("c", needs=("a",)), task("d", needs=("b",)), task("e", needs=("c",)))
     hash = driven.apply(RegisterPlan(encode(plan), **driven.stamp())).result
-    driven.apply(StartRun("r", hash, b"{}", given=((0, b"7"), (2, b"8")), excluded=(1,), **driven.stamp()))
+    driven.apply(StartRun("r", hash, b"{}", reused=((0, b"7"), (2, b"8")), excluded=(1,), **driven.stamp()))
     assert list(driven.attempts) == [(1, 0, 4)]
     assert driven.last_events[1, 0, 0] == ("succeeded", "taken from an earlier run", 0)
     driven.settle((1, 0, 4))

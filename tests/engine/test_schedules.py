@@ -84,7 +84,7 @@ def test_queued_runs_start_in_order(driven: EngineHarness, options: dict[str, An
     """Catch-up runs are queued regardless of `overlap`."""
     scheduled_time = schedule(driven, **options)
     for at in range(3):
-        driven.fire("flow", scheduled_time + at * 1000, waits=not options)
+        driven.fire("flow", scheduled_time + at * 1000, is_backfill=not options)
     assert statuses(driven) == ["running", "queued", "queued"]
     driven.reload()
     started = []
@@ -184,11 +184,11 @@ def test_firing_adopts_manually_started_run(driven: EngineHarness) -> None:
 def test_missed_times_are_recorded_without_starting_runs(driven: EngineHarness) -> None:
     scheduled_time = schedule(driven)
     hash = driven.engine.state.schedules["flow"].plan
-    driven.apply(FireSchedule("flow", scheduled_time, hash, missed=7, why="missed", **driven.stamp()))
+    driven.apply(FireSchedule("flow", scheduled_time, hash, missed=7, reason="missed", **driven.stamp()))
     assert past(driven) == ScheduleFiring(scheduled_time, "", "missed", 7)
     assert not statuses(driven)
     for at in range(1, 2 * MAX_PAST):
-        driven.apply(FireSchedule("flow", scheduled_time + at, hash, why="missed", **driven.stamp()))
+        driven.apply(FireSchedule("flow", scheduled_time + at, hash, reason="missed", **driven.stamp()))
     assert len(driven.engine.state.schedules["flow"].past) == MAX_PAST
 
 

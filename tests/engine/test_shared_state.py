@@ -116,7 +116,7 @@ def test_resolved_step_reapplies_update_from_earlier_generation(driven: EngineHa
     driven.retry(1, 0, 0)
     give(driven, "a")
     assert state(driven)["seen"] == ["a"]
-    driven.resolve(driven.key("b"), did=True)
+    driven.resolve(driven.key("b"), had_effect=True)
     assert state(driven)["seen"] == ["a", "b"]
 
 

@@ -18,8 +18,8 @@ def once(name: str, **options: Any) -> Node:
     return task(name, effect="once", **options)
 
 
-def resolve(driven: EngineHarness, name: str, did: bool, value: bytes | None = None) -> str | None:
-    return driven.resolve(driven.key(name), did, value).refused
+def resolve(driven: EngineHarness, name: str, had_effect: bool, value: bytes | None = None) -> str | None:
+    return driven.resolve(driven.key(name), had_effect, value).refused
 
 
 def status(driven: EngineHarness, name: str) -> str:
@@ -173,14 +173,14 @@ def test_items_become_uncertain_independently(driven: EngineHarness) -> None:
 
 
 @pytest.mark.parametrize("did", [True, False])
-def test_retry_requires_resolution_before_rerunning_once_step(driven: EngineHarness, did: bool) -> None:
+def test_retry_requires_resolution_before_rerunning_once_step(driven: EngineHarness, had_effect: bool) -> None:
     driven.start(flow(task("a"), once("pay", needs=("a",)), task("b", needs=("pay",))))
     finish(driven, "a", "pay", "b")
     driven.retry(1, 0, 0)
     finish(driven, "a")  # until then, the step might still be skipped
     assert status(driven, "pay") == "uncertain"
-    assert resolve(driven, "pay", did) is None
-    finish(driven, *([] if did else ["pay"]), "b")
+    assert resolve(driven, "pay", had_effect) is None
+    finish(driven, *([] if had_effect else ["pay"]), "b")
     assert driven.ended == {"r": "succeeded"}
 
 

@@ -218,14 +218,14 @@ def test_an_undo_that_gives_up_waits_for_a_person(driven: EngineHarness) -> None
 
 
 @pytest.mark.parametrize("did", [True, False])
-def test_failed_undo_can_be_resolved_manually(driven: EngineHarness, did: bool) -> None:
+def test_failed_undo_can_be_resolved_manually(driven: EngineHarness, had_effect: bool) -> None:
     driven.start(flow(undone("a"), task("b", needs=("a",))))
     finish(driven, "a")
     driven.settle(out(driven, "b"), "failed")
     key = out(driven, "a.undo")
     driven.settle(key, "failed")
-    assert driven.resolve(key, did).refused is None
-    if not did:
+    assert driven.resolve(key, had_effect).refused is None
+    if not had_effect:
         finish(driven, "a.undo")
     assert driven.ended == {"r": "failed"}
 

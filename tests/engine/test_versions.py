@@ -53,8 +53,8 @@ def test_plan_requires_version_of_its_newest_feature(monkeypatch: pytest.MonkeyP
 
 
 def test_results_for_single_items_need_a_later_version() -> None:
-    assert needed_version(StartRun("r", "ab", b"{}", given=((0, b"1"),))) == 1
-    assert needed_version(StartRun("r", "ab", b"{}", given_items=((0, b"{}"),))) == 3
+    assert needed_version(StartRun("r", "ab", b"{}", reused=((0, b"1"),))) == 1
+    assert needed_version(StartRun("r", "ab", b"{}", reused_items=((0, b"{}"),))) == 3
     assert (rules_for(2), rules_for(3), rules_for(CLUSTER_VERSION)) == (2, 3, RULES)
 
 

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from graft import raft
 from graft.engine import Applied, Change, Happened, LazyChange, RunEnded, RunRemoved
 from graft.engine.commands import CLUSTER_VERSION, Command, MemberDown, decode_command, encode_command
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import (
-    BeginAttempt,
     Order,
     ProposeCommand,
     ReportReplaced,
+    RunAttempt,
     StopAttempt,
     SubmitCommand,
 )
@@ -131,7 +131,7 @@ class Process:
         config = raft.Config(id=id, incarnation=identity.incarnation, max_version=CLUSTER_VERSION)
         core = raft.Raft(config, recovered, rng.u64, world.now)
         self.replica = Replica(core, store, self, world, snapshots=None, entropy=rng)
-        self.half = Orchestrator(environment, Offer((("*", 4),)), self.replica.overlay, strict=True)
+        self.half = Orchestrator(environment, Capacity((("*", 4),)), self.replica.overlay, strict=True)
         self.half.attempts.is_serving = True
         self._stopped: set[tuple[object, int]] = set()
         self._wakes_at = float("inf")
@@ -205,7 +205,7 @@ class Process:
                 case fx.ReportRole():
                     self.half.end_term()
                     if order.role == "leader":
-                        read = StateRead(lambda: None, lambda _: self._begin_term(), lambda error: None)
+                        read = StateRead(lambda: None, lambda _: self._start_term(), lambda error: None)
                         self.replica.read(read)
                 case _:
                     raise AssertionError(f"unexpected: {order}")
@@ -214,16 +214,16 @@ class Process:
         target = self.world.processes[message.target]
         target._do(lambda: target.replica.receive([message]))
 
-    def _begin_term(self) -> None:
+    def _start_term(self) -> None:
         if self.replica.is_leader:
-            self.half.begin_term()
+            self.half.start_term()
 
     # Orchestrator actions
 
     def _carry_out(self, orders: list[Order]) -> None:
         for order in orders:
             match order:
-                case BeginAttempt(assignment):
+                case RunAttempt(assignment):
                     seconds, end = self.world.perform(assignment)
                     self.world.steps.append((self.id, assignment.path))
                     self.world.after(seconds, partial(self._end, assignment, end))

@@ -13,7 +13,7 @@ from graft.api.runs import active_ms, work_ms
 from graft.api.starts import Start
 from graft.engine.commands import CancelRun, PauseRun, UnpauseRun, encode_command
 from graft.engine.records import NONE
-from graft.interfaces import LogEntry, Turn
+from graft.interfaces import LogEntry, WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.raft import EntryKind
 from graft.service.queries.history import open_history
@@ -115,7 +115,7 @@ async def test_history_includes_unapplied_log_entries(tmp_path: Path) -> None:
     store = open_store(data)
     last, term = store.bounds().last, store.bounds().purged_term
     command = CancelRun(no, NONE, NONE, "by hand")
-    store.commit(Turn(entries=(LogEntry(last + 1, term, bytes((EntryKind.COMMAND,)) + encode_command(command)),)))
+    store.commit(WriteBatch(entries=(LogEntry(last + 1, term, bytes((EntryKind.COMMAND,)) + encode_command(command)),)))
     store.close()
     with open_history(data) as history:
         assert history.status(run_id) == "cancelled"

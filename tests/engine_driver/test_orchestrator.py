@@ -78,7 +78,7 @@ def run_flow(directory: Path, text: str, *faults: Fault) -> FlowWorld:
 
 
 def test_flow_survives_member_crash(tmp_path: Path) -> None:
-    world = run_flow(tmp_path, FLOW, Fault("outage", name="1", moment=20, for_us=9_000_000, dice=5))
+    world = run_flow(tmp_path, FLOW, Fault("outage", name="1", point=20, for_us=9_000_000, seed=5))
     views = []
     for process in world.cluster.processes.values():
         half = process.orchestrator
@@ -97,7 +97,7 @@ def test_flow_survives_member_crash(tmp_path: Path) -> None:
 
 def test_loop_survives_member_crashes(tmp_path: Path) -> None:
     """Each condition is decided once, against its own iteration's result, across leader changes."""
-    faults = [Fault("crash", name=str(n), moment=12 * n, for_us=900_000, dice=n) for n in range(1, 8)]
+    faults = [Fault("crash", name=str(n), point=12 * n, for_us=900_000, seed=n) for n in range(1, 8)]
     world = run_flow(tmp_path, POLLING, *faults)
     assert len(world.injected) == len(faults)
     for process in world.cluster.processes.values():

@@ -69,7 +69,7 @@ def compare(commands: Sequence[Command], cuts: Sequence[str]) -> None:
         assert lazy.engine.state_hash() == eager.engine.state_hash()
     lazy.overlay.take(lazy.engine.drain())
     assert lazy.rows() == eager.rows()
-    assert not any(callable(value) for _, _, value in lazy.overlay.begin_write()), "the store gets bytes"
+    assert not any(callable(value) for _, _, value in lazy.overlay.start_write()), "the store gets bytes"
     assert lazy.engine.state.runs.keys() == eager.engine.state.runs.keys(), "what has ended leaves the memory"
 
 

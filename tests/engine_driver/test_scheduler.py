@@ -12,7 +12,7 @@ import pytest
 
 from graft.calendars import scheduled_times
 from graft.engine.commands import Command, PauseRun, RegisterPlan, SetSchedules
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import ProposeCommand, SubmitCommand
 from graft.engine.driver.scheduler import MISSED
@@ -22,7 +22,7 @@ from graft.plan import encode, plan_hash
 from graft.plan.deployment import encode_schedule
 from graft.raft.driver import Founding, Overlay
 from graft.service.queries.history import RunReader
-from graft.statuses import INTERRUPTED, PERSON
+from graft.statuses import INTERRUPTED, MANUAL
 from graft.storage import MemoryStore
 from graft_dsl import compile_text
 from tests.calendars.test_moments import DAY, END, HOUR, MINUTE, START_MS, by_hand
@@ -58,13 +58,13 @@ class Leaders:
         self.halves = deque(
             Orchestrator(
                 MemberEnvironment(Founding(id), MemoryStore(), self, SplitMix64(1)),
-                Offer((("*", 4),)),
+                Capacity((("*", 4),)),
                 Overlay(),
                 strict=True,
             )
             for id in members
         )
-        self.half.begin_term()
+        self.half.start_term()
         self._indexes = count(1)
         self.started: list[int] = []
         compiled = compile_text(FLOW.replace(VALUE, nodes) + schedule, base=Path("/"))
@@ -115,7 +115,7 @@ class Leaders:
         self.half.end_term()
         self.passed += milliseconds
         self.halves.rotate()
-        self.half.begin_term()
+        self.half.start_term()
         self.poll_half()
 
     def past(self) -> tuple[ScheduleFiring, ...]:
@@ -203,9 +203,9 @@ def test_interrupted_scheduled_run_resumes_automatically() -> None:
     leader.apply(PauseRun(run.no, INTERRUPTED, **leader.half.time.stamp()))
     leader.sleep(1000)
     assert not run.paused
-    leader.apply(PauseRun(run.no, PERSON, **leader.half.time.stamp()))
+    leader.apply(PauseRun(run.no, MANUAL, **leader.half.time.stamp()))
     leader.sleep(1000)
-    assert run.paused == PERSON
+    assert run.paused == MANUAL
 
 
 def test_disabled_scheduler_starts_no_runs() -> None:

@@ -50,7 +50,7 @@ def test_only_secrets_are_encrypted_and_masked() -> None:
 
 async def test_member_without_key_rejects_start(tmp_path: Path) -> None:
     async with open_embedded(tmp_path / "data") as graft:
-        graft.host.values.sealer = SecretCipher(file=tmp_path / "data" / "secrets.key")  # as under `graft serve`
+        graft.host.values.cipher = SecretCipher(file=tmp_path / "data" / "secrets.key")  # as under `graft serve`
         with pytest.raises(UsageError, match="no encryption key") as caught:
             await graft.start_run(Start(PLAN, VALUES, base=tmp_path, run_id="r1"))
         assert "security.secrets_key" in str(caught.value)
@@ -59,15 +59,15 @@ async def test_member_without_key_rejects_start(tmp_path: Path) -> None:
 
 async def test_run_requires_matching_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with open_embedded(tmp_path / "data") as graft:
-        graft.host.values.sealer = SecretCipher(KEY)
+        graft.host.values.cipher = SecretCipher(KEY)
         await graft.start_run(Start(PLAN, VALUES, base=tmp_path, run_id="r1"))
         with trio.fail_after(60):
             view = await graft.wait("r1")
         assert view.outputs == {"a": "***"}
         assert view.params == {"token": "***", "open": "hello"}
-        sealed_elsewhere = SecretCipher("another key, which is long enough")
-        monkeypatch.setattr(sealed_elsewhere, "decrypt", SecretCipher(KEY).decrypt)
-        graft.host.values.sealer = sealed_elsewhere
+        other_cipher = SecretCipher("another key, which is long enough")
+        monkeypatch.setattr(other_cipher, "decrypt", SecretCipher(KEY).decrypt)
+        graft.host.values.cipher = other_cipher
         await graft.start_run(Start(PLAN, VALUES, base=tmp_path, run_id="r2"))
         with trio.fail_after(60):
             view = await graft.wait("r2")

@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from tests.examples.helpers import TIMEOUT_SECONDS
 from tests.support.waiting import until_sync
 
@@ -28,7 +28,7 @@ def service(installed, directory):
                 with httpx2.Client(base_url=url, timeout=TIMEOUT_SECONDS, trust_env=False) as client:
                     yield client
                 server.send_signal(signal.SIGSTOP)
-                os.kill(read_holder(directory / ".graft" / LOCK).pid, signal.SIGKILL)
+                os.kill(read_lock_owner(directory / ".graft" / LOCK).pid, signal.SIGKILL)
             finally:
                 server.kill()
 

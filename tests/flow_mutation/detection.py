@@ -35,8 +35,8 @@ class _Collector:
         self.reports = set[Report]()
 
     def progress(self, tier: Any, total: int) -> None:
-        if tier.sweep.found:
-            self.reports |= {Report(FINDING, *key) for key in tier.sweep.found}
+        if tier.sweep.findings:
+            self.reports |= {Report(FINDING, *key) for key in tier.sweep.findings}
             raise _FindingReached
 
     def counterexample(self, tier: Any, finding: Any, *_: Any) -> None:

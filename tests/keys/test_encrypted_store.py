@@ -10,7 +10,7 @@ import pytest
 from graft.app.connection import CallerEnvironment, open_as_owner, with_detached
 from graft.app.location import Location
 from graft.errors import KeyUnavailable, StorageError, StoreCorrupt
-from graft.interfaces import Dump, LogBounds, LogEntry, Turn
+from graft.interfaces import Dump, LogBounds, LogEntry, WriteBatch
 from graft.raft.records import Configuration, SnapshotMeta
 from graft.security.keys import keyring, keyring_of
 from graft.security.keys.cipher import Cipher
@@ -40,9 +40,9 @@ def restart(monkeypatch):
 def fill(data):
     with closing(open_store(data)) as store:
         store.commit(
-            Turn(ENTRIES, hard_state=b"vote", changes=[("runs", b"a", MARKER), ("live", b"b", b"")], applied=3)
+            WriteBatch(ENTRIES, hard_state=b"vote", changes=[("runs", b"a", MARKER), ("live", b"b", b"")], applied=3)
         )
-        store.commit(Turn(purge_to=2))
+        store.commit(WriteBatch(purge_to=2))
 
 
 def check(store):
@@ -176,7 +176,9 @@ def test_a_reader_follows_rotations_and_rejects_moved_records(tmp_path, restart)
     reader = StoreCipher(keyring_of(tmp_path))
     restart(key=OLD)
     rotate_offline(tmp_path)
-    [(_, _, value)] = StoreCipher(keyring_of(tmp_path)).encrypt_batch(Turn(changes=[("runs", b"a", MARKER)])).changes
+    [(_, _, value)] = (
+        StoreCipher(keyring_of(tmp_path)).encrypt_batch(WriteBatch(changes=[("runs", b"a", MARKER)])).changes
+    )
     assert reader.decrypt_value("runs", b"a", value) == MARKER
     with pytest.raises(StoreCorrupt):
         reader.decrypt_value("runs", b"b", value)

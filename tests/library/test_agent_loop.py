@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import graft
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ class Model(socketserver.StreamRequestHandler):
         calls = self.server.calls
         calls.append(self.rfile.readline().decode().strip())
         if calls[-1] == "think 7 t2" and calls.count(calls[-1]) == 1:
-            os.kill(read_holder(Path(".graft", LOCK)).pid, signal.SIGKILL)
+            os.kill(read_lock_owner(Path(".graft", LOCK)).pid, signal.SIGKILL)
         elif len(calls) > 1:  # the first request fails
             self.wfile.write(b"ok")
 

@@ -14,7 +14,7 @@ import pytest
 import graft
 from graft.app.data_directory import has_owner
 from graft.errors import GraftError, InvalidFlow
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -116,7 +116,7 @@ def test_a_fork_gets_its_own_engine(host):
 def test_an_approval_survives_the_engine_and_the_command_line_can_answer(host, flows):
     run = graft.start(flows.reviewed)
     until_sync(lambda: run.status() == "waiting")
-    os.kill(read_holder(Path(".graft", LOCK)).pid, signal.SIGKILL)
+    os.kill(read_lock_owner(Path(".graft", LOCK)).pid, signal.SIGKILL)
     run.signal("go", 1)
     subprocess.run([sys.executable, "-m", "graft", "approve", run.id, "--field", "cents=2"], check=True)
     assert run.result() == (2, 1)

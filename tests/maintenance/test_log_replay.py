@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from graft.engine.driver.state.view import StateView
 from graft.engine.engine import HASH_KEY
 from graft.engine.records import Run, decode_record, encode_record, events_key
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.process import FlowProcess
@@ -46,7 +46,7 @@ def test_history_divergence_is_located() -> None:
     key, _ = store.scan("events")[2]
     index = int.from_bytes(key[8:], "big")
     assert key == events_key(1, index)
-    store.commit(Turn(changes=[("events", key, b"something else")]))
+    store.commit(WriteBatch(changes=[("events", key, b"something else")]))
     assert replay_log(store, FIRST).differs_at == index
 
 
@@ -54,7 +54,7 @@ def test_step_state_divergence_is_located() -> None:
     store = simulate_run(only=frozenset())
     key, data = store.scan("steps")[0]
     step = replace(decode_record("steps", data), out=7)
-    store.commit(Turn(changes=[("steps", key, encode_record(step)), ("meta", HASH_KEY, b"another!")]))
+    store.commit(WriteBatch(changes=[("steps", key, encode_record(step)), ("meta", HASH_KEY, b"another!")]))
     indexes = [
         entry.index for entry in StateView(store).history(Run(no=1)) for event in entry.events if event[:2] == (0, 0)
     ]
@@ -63,5 +63,5 @@ def test_step_state_divergence_is_located() -> None:
 
 def test_purged_log_is_not_replayed() -> None:
     store = simulate_run()
-    store.commit(Turn(purge_to=4))
+    store.commit(WriteBatch(purge_to=4))
     assert replay_log(store, FIRST) == LogReplay(purged=4)

@@ -16,7 +16,7 @@ from attrs import evolve
 from graft.api.starts import Start
 from graft.engine.commands import PauseRun
 from graft.errors import NoRoom, StoreFull
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.platform.system import SystemClock
 from graft.raft import Configuration
@@ -217,7 +217,7 @@ async def test_member_with_a_full_disk_waits_for_space(base: Path, monkeypatch: 
         is_full = True
         commit = MemoryStore.commit
 
-        def refuse(store: MemoryStore, batch: Turn, staged: object = None) -> None:
+        def refuse(store: MemoryStore, batch: WriteBatch, staged: object = None) -> None:
             # Fail only this entry. Failing an earlier internal one would reject this start too.
             if is_full and store is leader.store and any(b"during" in entry.data for entry in batch.entries):
                 raise StoreFull("no space left for /data")

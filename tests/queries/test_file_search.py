@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from graft.engine.records import run_key
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.raft.driver.overlay import Overlay
 from graft.service.maintenance import blob_collector
@@ -32,7 +32,7 @@ async def test_scan_is_throttled_only_in_a_cluster(
         msgspec.json.encode([stored_file("f", 1, sha256), "x" * size])
         for sha256, size in zip(hashes, SIZES, strict=True)
     )
-    store.commit(Turn(changes=[("values", run_key(run), value) for run, value in enumerate(values, 1)]))
+    store.commit(WriteBatch(changes=[("values", run_key(run), value) for run, value in enumerate(values, 1)]))
     host: Any = SimpleNamespace(
         environment=SimpleNamespace(store=store, blobs=MemoryBlobs()),
         driver=SimpleNamespace(overlay=Overlay(), is_alone=is_alone),

@@ -6,7 +6,7 @@ from graft.engine import Engine
 from graft.engine.commands import PauseRun
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.service.queries.history import RunReader
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.pure
 def reader_of(driven):
     driven.reload()
     store = MemoryStore()
-    store.commit(Turn(changes=[(*key, value) for key, value in driven.stored.items()]))
+    store.commit(WriteBatch(changes=[(*key, value) for key, value in driven.stored.items()]))
     values = Values(Engine(), view := StateView(store))
     return RunReader(view, values, values.paths)
 

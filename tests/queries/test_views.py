@@ -16,7 +16,7 @@ from graft.api.starts import Start
 from graft.cli.render.run_details import run_lines
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Step
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.raft.driver import Overlay
 from graft.service.queries import run_views
@@ -163,7 +163,7 @@ def test_pagination_matches_a_scan(
     stored: dict[bytes, bytes], coming: dict[bytes, bytes | None], start: bytes, stop: bytes
 ) -> None:
     store, overlay = MemoryStore(), Overlay()
-    store.commit(Turn(changes=[("runs", key, value) for key, value in stored.items()]))
+    store.commit(WriteBatch(changes=[("runs", key, value) for key, value in stored.items()]))
     overlay.take(("runs", key, value) for key, value in coming.items())
     view = StateView(store, overlay)
     for end in (None, stop):

@@ -117,7 +117,7 @@ def test_a_follower_sends_its_reads_in_one_batch() -> None:
 def test_read_index_reply_for_earlier_process_is_ignored() -> None:
     s = follower()
     s.follower_reads[4] = ((7,), s.now)
-    reads.handle_read_index_reply(s, ms.ReadIndexReply("b", "a", 1, 1, 4, asked_by=0, index=5))
+    reads.handle_read_index_reply(s, ms.ReadIndexReply("b", "a", 1, 1, 4, requested_by=0, index=5))
     assert ordered(s) == []
     assert 4 in s.follower_reads
 

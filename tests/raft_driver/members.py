@@ -14,7 +14,7 @@ import trio
 from graft import raft
 from graft.engine import Applied, Change, LazyChange
 from graft.errors import GraftError
-from graft.interfaces import Snapshots, Store, Turn
+from graft.interfaces import Snapshots, Store, WriteBatch
 from graft.raft.driver import Founding, RaftDriver
 from graft.storage import MemorySnapshots, MemoryStore, SnapshotDirectory, open_store
 from graft.transport.memory import MemoryNetwork
@@ -317,7 +317,7 @@ __all__ = [
     "TABLE",
     "Cluster",
     "Member",
-    "Turn",
+    "WriteBatch",
     "open_cluster",
     "stored",
 ]

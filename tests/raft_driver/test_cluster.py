@@ -12,7 +12,7 @@ from attrs import evolve
 
 from graft import raft
 from graft.errors import Rejected, StorageError, SyncFailed
-from graft.interfaces import LogEntry, Store, Turn
+from graft.interfaces import LogEntry, Store, WriteBatch
 from graft.raft.driver.hard_state import to_stored
 from graft.raft.events import MembershipChange
 from tests.raft_driver.members import HASTY, QUIET, Cluster, KeyValues, Member, open_cluster, stored
@@ -126,7 +126,7 @@ async def test_single_voter_replays_log_on_start(directory: Path | None) -> None
         await member.kill()
 
         def add_an_entry(member: Member, store: Store) -> None:
-            store.commit(Turn(entries=[unapplied(member, store)]))
+            store.commit(WriteBatch(entries=[unapplied(member, store)]))
 
         cluster.before_start = add_an_entry
         await member.start()
@@ -288,7 +288,7 @@ class Failing:
         self._store = store
         self.broken = False
 
-    def commit(self, batch: Turn, staged: Any = None) -> None:
+    def commit(self, batch: WriteBatch, staged: Any = None) -> None:
         if self.broken:
             raise SyncFailed("writing to the disk failed: Input/output error")
         self._store.commit(batch, staged)
@@ -406,7 +406,7 @@ async def test_sole_voter_with_corrupt_entry_fails_to_start() -> None:
         await member.kill()
 
         def add_a_damaged_entry(member: Member, store: Any) -> None:
-            store.commit(Turn(entries=[unapplied(member, store)]))
+            store.commit(WriteBatch(entries=[unapplied(member, store)]))
             store.rot(store.bounds().last)
 
         cluster.before_start = add_a_damaged_entry

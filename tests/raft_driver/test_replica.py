@@ -9,7 +9,7 @@ import pytest
 
 from graft import raft
 from graft.errors import Rejected, StoreFull, SyncFailed
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft import messages as ms
@@ -55,7 +55,7 @@ class Pump:
             self.replica.post(event)
         self.carry_out(self.replica.poll())
 
-    def write(self) -> Turn:
+    def write(self) -> WriteBatch:
         """Commit one write batch."""
         transaction = self.replica.log_lane.begin()
         assert transaction is not None
@@ -187,7 +187,7 @@ def test_snapshot_fails_until_core_commits_replayed_entries() -> None:
     store = MemoryStore()
     alone = Pump("a", (raft.RaftMember("a", 1),), store)
     command = alone.machine.encode((b"k", b"v"))
-    store.commit(Turn(entries=[to_stored(raft.Entry(1, 1, raft.EntryKind.COMMAND, command))]))
+    store.commit(WriteBatch(entries=[to_stored(raft.Entry(1, 1, raft.EntryKind.COMMAND, command))]))
     a = Pump("a", (), store)
     assert a.replica.applied == 1
     assert a.replica.core.state.commit == 0

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from graft.interfaces import LogEntry, Turn
+from graft.interfaces import LogEntry, WriteBatch
 from graft.raft.driver.driver import SCRUB_BYTES, Scrubber
 from graft.storage import MemoryStore
 
@@ -19,7 +19,7 @@ async def test_log_is_scrubbed_in_size_limited_chunks(
 ) -> None:
     """Regression: chunks were 512 entries, so members with 1 MiB results scrubbed continuously."""
     store, data = MemoryStore(), bytes(size)
-    store.commit(Turn(entries=[LogEntry(index, 1, data) for index in range(1, COUNT + 1)]))
+    store.commit(WriteBatch(entries=[LogEntry(index, 1, data) for index in range(1, COUNT + 1)]))
     store.rot(COUNT)
     chunks, entries = list[list[int]](), store.entries
 

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from graft import raft
 from graft.errors import StorageError, StoreFull, SyncFailed
-from graft.interfaces import Store, Turn
+from graft.interfaces import Store, WriteBatch
 from tests.raft_driver.members import QUIET, Cluster, Member, open_cluster, stored
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 
@@ -223,7 +223,7 @@ class Death:
     def befall(self, member: Member, store: Store) -> None:
         original = store.commit
 
-        def commit(batch: Turn, staged: Any = None) -> None:
+        def commit(batch: WriteBatch, staged: Any = None) -> None:
             with self._lock:
                 self._left -= 1
                 if self._is_written and batch.switch is not None:  # batching varies, so counting alone may skip it
@@ -323,7 +323,7 @@ async def test_a_switch_waits_for_rows_that_a_crash_left_unstaged(directory: Pat
         def refuse(member: Member, store: Store) -> None:
             original = store.commit
 
-            def commit(batch: Turn, staged: Any = None) -> None:
+            def commit(batch: WriteBatch, staged: Any = None) -> None:
                 if refused and (batch.staging or (batch.sweep and isinstance(refused[0], StoreFull))):
                     raise refused.pop()
                 original(batch, staged)

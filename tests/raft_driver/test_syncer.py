@@ -12,7 +12,7 @@ import trio
 from graft.api.starts import Start
 from graft.engine.commands import AttemptSettled, decode_command
 from graft.errors import SyncFailed
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.raft import EntryKind
 from graft.raft.driver.hard_state import from_stored
@@ -40,7 +40,7 @@ class Disk:
         self.synced_inline: list[bool] = []
         self.is_broken = False
 
-    def commit(self, batch: Turn, staged: Callable[[], None] | None = None) -> None:
+    def commit(self, batch: WriteBatch, staged: Callable[[], None] | None = None) -> None:
         self.synced_inline.append(threading.current_thread() is self._home)
         self._clock.now += self.staging
         if self.is_broken:
@@ -58,7 +58,7 @@ def make() -> tuple[Disk, Syncer]:
 
 async def commits(syncer: Syncer, count: int) -> None:
     for _ in range(count):
-        await syncer.commit(Turn())
+        await syncer.commit(WriteBatch())
 
 
 async def test_consistently_fast_disk_syncs_inline() -> None:
@@ -98,7 +98,7 @@ async def test_chain_syncs_inline_unless_disk_is_slow(
 ) -> None:
     home, sync, synced_inline = threading.current_thread(), Syncer.sync, list[bool]()
 
-    def timed(self: Syncer, batch: Turn, staged: Callable[[], None]) -> None:
+    def timed(self: Syncer, batch: WriteBatch, staged: Callable[[], None]) -> None:
         sync(self, batch, staged)
         self._durations.extend([seconds] * MAX_SAMPLES)
         entries = map(from_stored, batch.entries)
@@ -120,7 +120,7 @@ async def test_store_errors_propagate(before: int) -> None:
     await commits(syncer, before)
     disk.is_broken = True
     with pytest.raises(SyncFailed, match="the disk is gone"):
-        await syncer.commit(Turn())
+        await syncer.commit(WriteBatch())
 
 
 async def test_slow_disk_does_not_block_event_loop() -> None:
@@ -128,14 +128,14 @@ async def test_slow_disk_does_not_block_event_loop() -> None:
     entered, may_end = trio.Event(), threading.Event()
     token = trio.lowlevel.current_trio_token()
 
-    def slow(batch: Turn, staged: Callable[[], None]) -> None:
+    def slow(batch: WriteBatch, staged: Callable[[], None]) -> None:
         staged()
         token.run_sync_soon(entered.set)
         may_end.wait(60)
 
     disk.commit = slow  # type: ignore[assignment, method-assign]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(syncer.commit, Turn())
+        nursery.start_soon(syncer.commit, WriteBatch())
         with trio.fail_after(60):
             await entered.wait()
         may_end.set()

@@ -120,13 +120,13 @@ class Field:
         }
         return load(flags=flags | more).settings
 
-    def tell(self, level: int, text: str) -> None:
+    def log(self, level: int, text: str) -> None:
         self.lines.append(text)
 
     def open(self, name: str, founders: Sequence[str] = (), **more: Any) -> Any:
         settings = self.settings(name, founders, **more)
         return open_member_process(
-            settings, peers=lambda: settings.discovery.peers, log=self.tell, audit=self.audited.append
+            settings, peers=lambda: settings.discovery.peers, log=self.log, audit=self.audited.append
         )
 
     @asynccontextmanager

@@ -77,7 +77,7 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
     field = Field(tmp_path, "a")
     settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
     settings = evolve(settings, namespaces={"default": {"max_active_runs": 1}})
-    opening = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
+    opening = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)
     async with opening as serving, field.client() as client:
         await until(lambda: serving.member.host.engine.state.quotas)
         scheduled = compile_text(FLOW + SCHEDULE, filename="f.toml", base=tmp_path)
@@ -120,7 +120,7 @@ async def test_webhooks_and_uploads_over_quota(tmp_path, monkeypatch):
     flow = compile_text(FLOW + "\n[nodes.b]\nrun = 'wc data'" + trigger, filename="f.toml", base=source)
     settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
     settings = evolve(settings, namespaces={"default": {"max_active_runs": 1, "max_stored_bytes": 100_000}})
-    opening = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
+    opening = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)
     async with opening as serving, field.client() as client, httpx2.AsyncClient(timeout=60, trust_env=False) as api:
         quotas = await until(lambda: serving.member.host.engine.state.quotas)
         (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)

@@ -56,7 +56,7 @@ class Dialled:
 def test_uncontacted_joiner_reports_its_advertised_address() -> None:
     """The configured address may be unreachable from the other members."""
     member: Any = Configured()
-    member.host.orchestrator = SimpleNamespace(offer=SimpleNamespace(address="10.0.0.9:7400"))
+    member.host.orchestrator = SimpleNamespace(capacity=SimpleNamespace(address="10.0.0.9:7400"))
     assert "must reach this member at 10.0.0.9:7400 (`transport.advertise_address`)" in describe_wait(member)
 
 

@@ -33,7 +33,7 @@ def report_of(sim, results):
     sweep = FlowSweep()
     for result in results:
         sweep.add(result)
-    assert sweep.found == {}
+    assert sweep.findings == {}
     return sim.coverage_report(sweep)
 
 

@@ -27,7 +27,9 @@ def test_crashes_cover_every_point_including_recovery(tmp_path: Path) -> None:
     results = list(explore(sim, covered, 1))
     ones = [result.struck for result in results if len(result.trial.faults) == 1]
     operations = [
-        f"{member}@{operation}{n}" for (member, operation), count in sim.profile.acts.items() for n in range(count)
+        f"{member}@{operation}{n}"
+        for (member, operation), count in sim.profile.operation_counts.items()
+        for n in range(count)
     ]
     pairs = [result.struck for result in results if len(result.struck) == 2]
     crash_points = [f"{member}@{point}" for point in range(4) for member in "ab"]  # start, begin, effect, end

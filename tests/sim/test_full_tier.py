@@ -14,7 +14,7 @@ import pytest
 
 from graft.engine import invariants
 from graft.errors import UsageError
-from graft.interfaces import LogEntry, Turn
+from graft.interfaces import LogEntry, WriteBatch
 from graft.plan.sim_settings import FULL_TIER_FAULTS
 from graft.sim.faults import Fault
 from graft.sim.flow.cluster import FlowCluster
@@ -125,8 +125,8 @@ def simulate_late_crash(seed: int) -> FlowResult:
     """Crash the only member with a slow write that fails after the fault period has ended."""
     flow = "graft = 1\nname = 'f'\n[nodes.a]\nrun = 'a'\n[nodes.b]\nrun = 'b'\nneeds = ['a']"
     compiled = compile_text(flow, filename="flow.toml")
-    slow = Fault("slow_disk", name="1", moment=1, for_us=8_000_000, dice=5)
-    fails = Fault("failed_write", name="2", moment=1, for_us=300_000, dice=5)
+    slow = Fault("slow_disk", name="1", point=1, for_us=8_000_000, seed=5)
+    fails = Fault("failed_write", name="2", point=1, for_us=300_000, seed=5)
     sim = FlowSimulator.of(compiled.plan, compiled.simulation.with_overrides(1, ()), TrioTier)
     return sim.replay(FlowTrial(seed, (slow, fails)))
 
@@ -325,11 +325,11 @@ def test_livelock_is_reported() -> None:
 def test_in_flight_write_may_or_may_not_survive_a_crash() -> None:
     findings = set()
     for seed in range(10):
-        heap, store, written = Heap(), SimulatedStore(), list[Turn]()
+        heap, store, written = Heap(), SimulatedStore(), list[WriteBatch]()
         threads = SimulatedThreads(heap, SplitMix(seed))
         disk = SlowDisk(threads, SplitMix(seed), 1_000, written.append)
         store.disk = disk.take
-        threads.start_soon(lambda store=store: store.commit(Turn([LogEntry(1, 1, b"x")])), lambda answer: None)  # type: ignore[misc]
+        threads.start_soon(lambda store=store: store.commit(WriteBatch([LogEntry(1, 1, b"x")])), lambda answer: None)  # type: ignore[misc]
         assert store.bounds().last == 0, "the disk has not written it yet"
         disk.crash()
         findings.add(store.crash().bounds().last)

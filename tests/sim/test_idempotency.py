@@ -70,7 +70,7 @@ def test_an_interrupted_task_is_compared_with_the_fault_free_run(condition, prob
         trial
         for trial in trials
         if len(trial.faults) == 1 and trial.faults[0].kind in ("crash", "outage") and trial.faults[0].delay_us > 20_000
-        if trial.faults[0].moment < 2
+        if trial.faults[0].point < 2
     )
     result = simulator.replay(crash)
     assert any("starts `load` again" in line.text for line in result.story)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.raft.driver.bootstrap import Founding, open_member
 from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.raft.effects import Persist, SwitchToSnapshot
@@ -38,7 +38,7 @@ class Stage:
         hard = HardState(2, "a", ((0, 0), (1, 1), (3, 2)), ((0, ABC),))
         image = self.images[id] = DiskImage()
         log = [to_stored(log_entry) for log_entry in (entry(1, 1), entry(2, 1), entry(3, 2))]
-        image.commit(Turn(entries=log, hard_state=encode_hard_state(hard, 1)))
+        image.commit(WriteBatch(entries=log, hard_state=encode_hard_state(hard, 1)))
         _, recovered = open_member(image, Founding(id), SplitMix(1), None)
         self.watches[id] = ShadowState.of(self.ledger, (id, 1), image, recovered)
 
@@ -50,7 +50,7 @@ class Stage:
 
 
 def write(image: DiskImage, persist: Persist) -> None:
-    image.commit(Turn(entries=[to_stored(log_entry) for log_entry in persist.entries]))
+    image.commit(WriteBatch(entries=[to_stored(log_entry) for log_entry in persist.entries]))
 
 
 def append(index: int, term: int, ticket: int = 1, **more: object) -> Persist:

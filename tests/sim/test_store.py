@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from graft.errors import StorageError, StoreCorrupt, SyncFailed
-from graft.interfaces import LogEntry, Switch, Turn
+from graft.interfaces import LogEntry, Switch, WriteBatch
 from graft.raft import Configuration, Entry, EntryKind, HardState
 from graft.raft.driver.hard_state import encode_hard_state, to_stored
 from graft.sim.disk import DiskImage
@@ -17,7 +17,7 @@ def entries(first: int, last: int, term: int) -> list[LogEntry]:
     return [LogEntry(index, term, b"%d" % term) for index in range(first, last + 1)]
 
 
-def written(*batches: Turn) -> SimulatedStore:
+def written(*batches: WriteBatch) -> SimulatedStore:
     store = SimulatedStore()
     for batch in batches:
         store.commit(batch)
@@ -25,21 +25,21 @@ def written(*batches: Turn) -> SimulatedStore:
 
 
 def test_eio_loses_only_the_current_batch() -> None:
-    store = written(Turn(entries=entries(1, 2, 1)))
+    store = written(WriteBatch(entries=entries(1, 2, 1)))
     store.pending_fault = "eio"
     with pytest.raises(StorageError, match="eio"):
-        store.commit(Turn(entries=entries(3, 3, 1)))
+        store.commit(WriteBatch(entries=entries(3, 3, 1)))
     assert store.bounds().last == 2
-    store.commit(Turn(entries=entries(3, 3, 1)))
+    store.commit(WriteBatch(entries=entries(3, 3, 1)))
     assert store.bounds().last == 3
 
 
 @pytest.mark.parametrize("lands", [False, True])
 def test_batch_may_persist_despite_a_failed_sync(lands: bool) -> None:
-    store = written(Turn(entries=entries(1, 2, 1), hard_state=b"old"))
+    store = written(WriteBatch(entries=entries(1, 2, 1), hard_state=b"old"))
     store.pending_fault, store.failed_write_persists = "fsync", lands
     with pytest.raises(SyncFailed):
-        store.commit(Turn(entries=entries(3, 3, 1), hard_state=b"new", changes=[("runs", b"k", b"v")]))
+        store.commit(WriteBatch(entries=entries(3, 3, 1), hard_state=b"new", changes=[("runs", b"k", b"v")]))
     copied = store.copy()
     assert (copied.bounds().last, copied.hard_state(), copied.get("runs", b"k")) == (
         (3, b"new", b"v") if lands else (2, b"old", None)
@@ -47,7 +47,7 @@ def test_batch_may_persist_despite_a_failed_sync(lands: bool) -> None:
 
 
 def test_misdirected_write_corrupts_one_slot_and_leaves_another_stale() -> None:
-    store = written(Turn(entries=entries(1, 4, 1)), Turn(truncate_from=3, entries=entries(3, 4, 2)))
+    store = written(WriteBatch(entries=entries(1, 4, 1)), WriteBatch(truncate_from=3, entries=entries(3, 4, 2)))
     assert store.overwritten() == [3, 4]
     assert store.misdirect(3, onto=1)
     assert store.damaged(1, 4) == [1]
@@ -56,20 +56,20 @@ def test_misdirected_write_corrupts_one_slot_and_leaves_another_stale() -> None:
     assert store.damaged(1, 4) == [1, 2, 4]
     with pytest.raises(StoreCorrupt):
         store.entries(2, 4)
-    store.commit(Turn(repaired=[*entries(1, 2, 1), *entries(3, 4, 2)]))
+    store.commit(WriteBatch(repaired=[*entries(1, 2, 1), *entries(3, 4, 2)]))
     assert store.entries(1, 4) == entries(1, 2, 1) + entries(3, 4, 2)
 
 
 def test_copy_is_a_point_in_time_snapshot() -> None:
-    store = written(Turn(entries=entries(1, 2, 1), changes=[("runs", b"k", b"1")]))
+    store = written(WriteBatch(entries=entries(1, 2, 1), changes=[("runs", b"k", b"1")]))
     old = store.copy()
-    store.commit(Turn(entries=entries(3, 3, 1), changes=[("runs", b"k", b"2")], applied=2))
+    store.commit(WriteBatch(entries=entries(3, 3, 1), changes=[("runs", b"k", b"2")], applied=2))
     assert (old.bounds().last, old.get("runs", b"k")) == (2, b"1")
 
 
 def test_retry_after_a_failed_sync_falsely_succeeds() -> None:
-    store = written(Turn(entries=entries(1, 2, 1)))
-    store.pending_fault, batch = "fsync", Turn(entries=entries(3, 3, 1))
+    store = written(WriteBatch(entries=entries(1, 2, 1)))
+    store.pending_fault, batch = "fsync", WriteBatch(entries=entries(3, 3, 1))
     with pytest.raises(SyncFailed):
         store.commit(batch)
     store.commit(batch)
@@ -82,11 +82,13 @@ def test_image_reflects_the_store() -> None:
     command = RegisterCommand("c1.1", "write", "k", 5).encode()
     registers.apply(command)
     entry = to_stored(Entry(1, 2, EntryKind.COMMAND, command))
-    image.commit(Turn(entries=[entry], hard_state=encode_hard_state(hard, 7), changes=registers.changes, applied=1))
+    image.commit(
+        WriteBatch(entries=[entry], hard_state=encode_hard_state(hard, 7), changes=registers.changes, applied=1)
+    )
     image.starts = 1
     copy = image.copy()
     assert (copy.hard, copy.first, copy.last, copy.applied, copy.starts) == (hard, 1, 1, 1, 1)
-    image.commit(Turn(purge_to=1))
+    image.commit(WriteBatch(purge_to=1))
     assert (image.first, image.last, copy.first) == (2, 1, 1)
     again = Registers()
     again.read_rows(image.scan(REGISTERS), image.scan(ANSWERS))
@@ -95,10 +97,10 @@ def test_image_reflects_the_store() -> None:
 
 def test_snapshot_replaces_the_log_and_keeps_the_start_count() -> None:
     image = DiskImage()
-    image.commit(Turn(entries=entries(1, 3, 1)))
+    image.commit(WriteBatch(entries=entries(1, 3, 1)))
     image.starts = 1
     image.rot(2)
-    image.commit(Turn(staging=[(REGISTERS, b"k", b"5")]))
-    image.commit(Turn(hard_state=encode_hard_state(HardState(2), 1), switch=Switch(9, 2)))
+    image.commit(WriteBatch(staging=[(REGISTERS, b"k", b"5")]))
+    image.commit(WriteBatch(hard_state=encode_hard_state(HardState(2), 1), switch=Switch(9, 2)))
     assert (image.first, image.last, image.applied, image.hard.term) == (10, 9, 9, 2)
     assert (image.get(REGISTERS, b"k"), image.starts, image.corrupt) == (b"5", 1, set())

@@ -31,7 +31,7 @@ effect = "idempotent"
 def test_crashed_member_receives_nothing_and_loses_its_lease(tier: str) -> None:
     compiled = compile_text(FLOW, filename="flow.toml")
     simulator = FlowSimulator.of(compiled.plan, compiled.simulation, make_tier(tier))
-    trial = FlowTrial(1, (Fault("outage", name="1", moment=1, for_us=3_000_000, dice=1),))
+    trial = FlowTrial(1, (Fault("outage", name="1", point=1, for_us=3_000_000, seed=1),))
     result = simulator.replay(trial)
     died = next(line for line in result.story if line.opens == DOWN)
     back = next(line for line in result.story if line.closes == DOWN)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from graft.errors import StorageError
-from graft.interfaces import TABLES, LogEntry, Turn
+from graft.interfaces import TABLES, LogEntry, WriteBatch
 from graft.storage import open_reader, open_store
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -41,11 +41,11 @@ def report(*words: object) -> None:
     print(*words, flush=True)
 
 
-def numbered_batch(n: int, size: int = 200) -> Turn:
+def numbered_batch(n: int, size: int = 200) -> WriteBatch:
     """Return batch n: entries 3n-2 to 3n, a counter update and a new value. `applied` lags by two batches."""
     entries = [LogEntry(i, n, b"%d:" % i + b"e" * size) for i in range(3 * n - 2, 3 * n + 1)]
     changes = [("runs", b"counter", b"%d" % n), ("values", n.to_bytes(8, "big"), b"%d:" % n + b"v" * size)]
-    return Turn(entries=entries, changes=changes, hard_state=b"%d" % n, applied=max(0, 3 * (n - 2)))
+    return WriteBatch(entries=entries, changes=changes, hard_state=b"%d" % n, applied=max(0, 3 * (n - 2)))
 
 
 def hold(path: str) -> None:
@@ -71,13 +71,13 @@ def commit_for_ever(path: str, purge: str) -> None:
     n = store.bounds().last // 3
     if n:  # a crash may have come before the state was written
         again = numbered_batch(n)
-        store.commit(Turn(changes=again.changes, applied=again.applied))
+        store.commit(WriteBatch(changes=again.changes, applied=again.applied))
     while True:
         n += 1
         store.commit(numbered_batch(n))
         report(n)
         if purge == "purge" and n % 10 == 0:
-            store.commit(Turn(purge_to=3 * (n - 5)))
+            store.commit(WriteBatch(purge_to=3 * (n - 5)))
 
 
 def commit_until_refused(path: str, limit: str) -> None:
@@ -97,9 +97,9 @@ def commit_until_refused(path: str, limit: str) -> None:
     intact = [e.index for e in store.entries(1, 3 * n, 1 << 30)] == list(range(1, 3 * n + 1))
     report("intact", intact and store.get("runs", b"counter") == b"%d" % n)
     try:
-        store.commit(Turn(purge_to=3 * n, changes=[("values", i.to_bytes(8, "big"), None) for i in range(1, n)]))
+        store.commit(WriteBatch(purge_to=3 * n, changes=[("values", i.to_bytes(8, "big"), None) for i in range(1, n)]))
         end = store.bounds().last + 1  # the log may have accepted a batch that the state rejected
-        store.commit(Turn(entries=[LogEntry(end, 1, b"x" * 3000)]))
+        store.commit(WriteBatch(entries=[LogEntry(end, 1, b"x" * 3000)]))
         report("goes on", store.bounds().last == end)
     except StorageError as error:
         report("refuses", type(error).__name__)

@@ -14,7 +14,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from graft.interfaces import Change, LogEntry, Store, Switch, Turn
+from graft.interfaces import Change, LogEntry, Store, Switch, WriteBatch
 from graft.storage import MemoryStore, open_store, verify
 from tests.support.matrices import run_short_sample
 
@@ -55,8 +55,10 @@ def torn_segment(before: bytes, after: bytes, rng: Random) -> bytes:
     return bytes(image)
 
 
-def log_part(batch: Turn) -> Turn:
-    return Turn(batch.entries, batch.truncate_from, batch.hard_state, purge_to=batch.purge_to, repaired=batch.repaired)
+def log_part(batch: WriteBatch) -> WriteBatch:
+    return WriteBatch(
+        batch.entries, batch.truncate_from, batch.hard_state, purge_to=batch.purge_to, repaired=batch.repaired
+    )
 
 
 class AgainstModel(RuleBasedStateMachine):
@@ -85,12 +87,12 @@ class AgainstModel(RuleBasedStateMachine):
         shutil.rmtree(self.directory)
         self.short_segments.stop()
 
-    def commit(self, batch: Turn) -> None:
+    def commit(self, batch: WriteBatch) -> None:
         self.disk.commit(batch)
         self.memory.commit(batch)
         self.learn(batch)
 
-    def learn(self, batch: Turn) -> None:
+    def learn(self, batch: WriteBatch) -> None:
         self.last = self.last if batch.truncate_from is None else batch.truncate_from - 1
         self.log = {i: e for i, e in self.log.items() if i <= self.last}
         self.log |= {entry.index: entry for entry in (*batch.entries, *batch.repaired)}
@@ -113,7 +115,7 @@ class AgainstModel(RuleBasedStateMachine):
 
     # Write batch generators
 
-    def draw_write_batch(self, data: st.DataObject) -> Turn:
+    def draw_write_batch(self, data: st.DataObject) -> WriteBatch:
         lowest = max(self.first, self.applied + 1)
         truncate = data.draw(st.none() | st.integers(lowest, self.last + 1), label="truncate_from")
         last = self.last if truncate is None else truncate - 1
@@ -121,25 +123,25 @@ class AgainstModel(RuleBasedStateMachine):
         entries = [LogEntry(last + 1 + i, data.draw(st.integers(1, 9)), payload) for i, payload in enumerate(datas)]
         applied = data.draw(st.none() | st.integers(self.applied, last + len(entries)), label="applied")
         purge = data.draw(st.none() | st.integers(0, last + 3), label="purge_to")
-        return Turn(entries, truncate, data.draw(HARD), data.draw(CHANGES), applied, purge)
+        return WriteBatch(entries, truncate, data.draw(HARD), data.draw(CHANGES), applied, purge)
 
-    def a_switch(self, data: st.DataObject) -> Turn:
+    def a_switch(self, data: st.DataObject) -> WriteBatch:
         index = self.applied + data.draw(st.integers(0, 5), label="ahead")
         keep = data.draw(st.booleans(), label="keep_log") and self.first - 1 <= index <= self.last
-        return Turn(hard_state=data.draw(HARD), switch=Switch(index, data.draw(st.integers(1, 9)), keep))
+        return WriteBatch(hard_state=data.draw(HARD), switch=Switch(index, data.draw(st.integers(1, 9)), keep))
 
-    def a_repair(self, data: st.DataObject) -> Turn:
+    def a_repair(self, data: st.DataObject) -> WriteBatch:
         if not self.log:
-            return Turn()
+            return WriteBatch()
         old = self.log[data.draw(st.sampled_from(sorted(self.log)))]
-        return Turn(repaired=[LogEntry(old.index, old.term, data.draw(st.binary(max_size=20)))])
+        return WriteBatch(repaired=[LogEntry(old.index, old.term, data.draw(st.binary(max_size=20)))])
 
-    def draw_batch(self, data: st.DataObject) -> Turn:
+    def draw_batch(self, data: st.DataObject) -> WriteBatch:
         match data.draw(st.sampled_from(("turn", "turn", "stage", "sweep", "switch", "repair")), label="what"):
             case "stage":
-                return Turn(staging=data.draw(CHANGES))
+                return WriteBatch(staging=data.draw(CHANGES))
             case "sweep":
-                return Turn(sweep=True)
+                return WriteBatch(sweep=True)
             case "switch":
                 return self.a_switch(data)
             case "repair":
@@ -149,7 +151,7 @@ class AgainstModel(RuleBasedStateMachine):
 
     @initialize(first=st.integers(0, 5))
     def some_log(self, first: int) -> None:
-        self.commit(Turn(entries=[LogEntry(i, 1, b"first") for i in range(1, first + 1)]))
+        self.commit(WriteBatch(entries=[LogEntry(i, 1, b"first") for i in range(1, first + 1)]))
 
     @rule(data=st.data())
     def commit_batch(self, data: st.DataObject) -> None:
@@ -178,7 +180,7 @@ class AgainstModel(RuleBasedStateMachine):
         if crash_point == "log" or (is_switch and rng.random() < 0.5):
             self.undo_the_log(store, before, rng)
         self.disk = self.open()
-        there = {"log": Turn(), "state": log_part(batch), "after": batch}[crash_point]
+        there = {"log": WriteBatch(), "state": log_part(batch), "after": batch}[crash_point]
         self.memory.commit(there)
         self.learn(there)
         self.memory = self.memory.crash()

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from graft.errors import StorageError, StoreCorrupt
-from graft.interfaces import Turn
-from graft.storage import open_reader, open_store, read_holder, verify
+from graft.interfaces import WriteBatch
+from graft.storage import open_reader, open_store, read_lock_owner, verify
 from graft.storage.check import BackgroundCheck
 from graft.storage.failures import RECOVERY_HINT
 from graft.storage.meta_pages import read_newest
@@ -32,13 +32,15 @@ def unclean(path: Path) -> None:
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     store = open_store(tmp_path / ".graft", quota_bytes=1 << 28)
-    store.commit(Turn(hard_state=b"vote", changes=[("steps", bytes([i]), b"step %d;" % i) for i in range(1, 200)]))
+    store.commit(
+        WriteBatch(hard_state=b"vote", changes=[("steps", bytes([i]), b"step %d;" % i) for i in range(1, 200)])
+    )
     store.close()
     return tmp_path / ".graft"
 
 
 def test_clean_shutdown_records_last_transaction(path: Path) -> None:
-    owner = read_holder(path / "lock")
+    owner = read_lock_owner(path / "lock")
     assert owner is not None
     assert owner.closed_at == 2  # creation, plus one batch
     flip(path, b"step 77;")
@@ -66,9 +68,9 @@ def test_large_store_is_checked_in_background(path: Path) -> None:
     assert store.check.report is not None
     assert store.check.report.damages == ()
     assert store.check.report.records == 200
-    store.commit(Turn(changes=[("runs", b"k", b"on")]))
+    store.commit(WriteBatch(changes=[("runs", b"k", b"on")]))
     store.close()
-    owner = read_holder(path / "lock")
+    owner = read_lock_owner(path / "lock")
     assert owner is not None
     assert owner.closed_at == 3
 
@@ -80,10 +82,10 @@ def test_corruption_found_in_background_stops_store(path: Path) -> None:
     deadline = time.monotonic() + 300
     with pytest.raises(StoreCorrupt, match="record 4d of table steps: its checksum is wrong"):  # noqa: PT012
         while time.monotonic() < deadline:
-            store.commit(Turn(hard_state=b"%f" % time.monotonic()))
+            store.commit(WriteBatch(hard_state=b"%f" % time.monotonic()))
             pause_sync(0.02)
     with pytest.raises(StoreCorrupt):
-        store.commit(Turn(hard_state=b"never"))
+        store.commit(WriteBatch(hard_state=b"never"))
     store.close()
     with pytest.raises(StoreCorrupt):  # checked again
         open_store(path)
@@ -101,7 +103,7 @@ def test_interrupted_check_runs_again_on_next_open(path: Path, tmp_path: Path, m
     started = time.monotonic()
     store.close()
     assert time.monotonic() - started < 300
-    owner = read_holder(path / "lock")
+    owner = read_lock_owner(path / "lock")
     assert owner is not None
     assert owner.closed_at is None
     flip(path, b"step 77;")
@@ -126,7 +128,7 @@ def test_meta_page_read_tolerates_concurrent_commits(tmp_path: Path) -> None:
             data = os.pread(file.fileno(), size, offset)
             if not written:
                 for n in range(4):
-                    store.commit(Turn(changes=[("runs", b"key", b"%d" % n)]))
+                    store.commit(WriteBatch(changes=[("runs", b"key", b"%d" % n)]))
                     written.append(n)
             return data
 
@@ -231,7 +233,7 @@ def test_reader_uses_map_size_of_writer(tmp_path: Path) -> None:
 def test_dead_reader_does_not_pin_pages(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
     store = open_store(path)
-    store.commit(Turn(hard_state=b"0"))
+    store.commit(WriteBatch(hard_state=b"0"))
     child = children.start("hold_a_read", path)
     assert child.stdout is not None
     child.stdout.readline()
@@ -239,7 +241,7 @@ def test_dead_reader_does_not_pin_pages(tmp_path: Path) -> None:
     def grow(batches: int) -> int:
         before = (path / "store" / "data.mdb").stat().st_size
         for n in range(batches):
-            store.commit(Turn(changes=[("runs", b"k", b"%d" % n + b"v" * 40_000)]))
+            store.commit(WriteBatch(changes=[("runs", b"k", b"%d" % n + b"v" * 40_000)]))
         return (path / "store" / "data.mdb").stat().st_size - before
 
     assert grow(100) > 3_000_000  # a live reader pins what it sees

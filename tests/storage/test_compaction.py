@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from graft.errors import StoreCorrupt, StoreFull, StoreHeld
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.storage import compact, open_store, verify
-from graft.storage.lock import LOCK, last_alive, read_holder
+from graft.storage.lock import LOCK, last_alive, read_lock_owner
 from graft.storage.meta_pages import read_newest
 from tests.storage import children
 
@@ -26,8 +26,8 @@ def path(tmp_path: Path) -> Path:
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
         store.commit(children.numbered_batch(1))
-        store.commit(Turn(changes=[("steps", b"%d" % n, b"s" * 10_000) for n in range(ROWS)]))
-        store.commit(Turn(changes=[("steps", b"%d" % n, None) for n in range(ROWS - 1)]))
+        store.commit(WriteBatch(changes=[("steps", b"%d" % n, b"s" * 10_000) for n in range(ROWS)]))
+        store.commit(WriteBatch(changes=[("steps", b"%d" % n, None) for n in range(ROWS - 1)]))
     return path
 
 
@@ -39,14 +39,14 @@ def last_transaction(path: Path) -> int:
 @pytest.mark.parametrize("more", [0, 1])  # so that the last transaction is on either meta page
 def test_compaction_reclaims_free_space(path: Path, more: int) -> None:
     with closing(open_store(path)) as store:
-        store.commit(Turn(changes=[("runs", b"more", b"%d" % n) for n in range(more)]))
+        store.commit(WriteBatch(changes=[("runs", b"more", b"%d" % n) for n in range(more)]))
     before, mode = last_transaction(path), (path / "store" / "data.mdb").stat().st_mode
     alive = last_alive(path / LOCK)
     done = compact(path)
     assert last_alive(path / LOCK) == alive, "it runs nothing"
     assert done.bytes_now * 10 < ROWS * 10_000 < done.bytes_before
     assert (last_transaction(path), (path / "store" / "data.mdb").stat().st_mode) == (before, mode)
-    owner = read_holder(path / LOCK)
+    owner = read_lock_owner(path / LOCK)
     assert owner is not None
     assert owner.closed_at == before, "the next start trusts it"
     assert verify(path).damages == ()
@@ -98,7 +98,7 @@ def test_full_disk_leaves_store_unchanged(path: Path, monkeypatch: pytest.Monkey
 
 def test_corrupt_record_aborts_compaction(path: Path) -> None:
     with closing(open_store(path)) as store:
-        store.commit(Turn(changes=[("steps", b"damaged", b"d" * 9_000)]))
+        store.commit(WriteBatch(changes=[("steps", b"damaged", b"d" * 9_000)]))
     file = path / "store" / "data.mdb"
     data = file.read_bytes()
     at = data.index(b"d" * 9_000)

@@ -19,7 +19,7 @@ import lmdb.verify
 import pytest
 
 from graft.errors import StorageError, StoreCorrupt
-from graft.interfaces import LogBounds, LogEntry, Switch, Turn
+from graft.interfaces import LogBounds, LogEntry, Switch, WriteBatch
 from graft.storage import SnapshotDirectory, open_reader, open_store, verify
 from graft.storage.batches import SWEEP_STEP
 from graft.storage.meta_pages import HEADER, read_newest
@@ -43,7 +43,7 @@ def sound(tmp_path_factory: pytest.TempPathFactory) -> Path:
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
     for tick in range(1, 31):
         store.commit(
-            Turn(
+            WriteBatch(
                 entries=[
                     LogEntry(i, tick, b"entry %d;" % i + b"e" * 150) for i in range(20 * tick - 19, 20 * tick + 1)
                 ],
@@ -54,7 +54,7 @@ def sound(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 purge_to=10 * (tick - 1),
             )
         )
-    store.commit(Turn(truncate_from=598, changes=[("values", key(n), None) for n in range(1, 30, 3)]))
+    store.commit(WriteBatch(truncate_from=598, changes=[("values", key(n), None) for n in range(1, 30, 3)]))
     store.close()
     assert verify(path).damages == ()
     return path
@@ -66,15 +66,15 @@ def sound_odd(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("odd") / ".graft"
     store = open_store(path, quota_bytes=1 << 28, map_bytes=1 << 29)
     old = [("steps", key(n), b"old step %d;" % n + b"o" * 100) for n in range(SWEEP_STEP + 300)]
-    store.commit(Turn(entries=[LogEntry(i, 1, b"e" * 50) for i in range(1, 31)], changes=old, applied=20))
+    store.commit(WriteBatch(entries=[LogEntry(i, 1, b"e" * 50) for i in range(1, 31)], changes=old, applied=20))
     for tick in range(10):
         rows = [("steps", key(100 * tick + n), b"step %d;" % n + b"s" * 100) for n in range(40)]
-        store.commit(Turn(staging=[*rows, ("values", key(tick), b"v" * 500 * tick)]))
-    store.commit(Turn(hard_state=b"switched", switch=Switch(500, 7)))
-    store.commit(Turn(sweep=True))
+        store.commit(WriteBatch(staging=[*rows, ("values", key(tick), b"v" * 500 * tick)]))
+    store.commit(WriteBatch(hard_state=b"switched", switch=Switch(500, 7)))
+    store.commit(WriteBatch(sweep=True))
     for tick in range(20):
         store.commit(
-            Turn(
+            WriteBatch(
                 entries=[
                     LogEntry(i, 8, b"entry %d;" % i + b"e" * 150) for i in range(501 + 10 * tick, 511 + 10 * tick)
                 ],
@@ -200,7 +200,7 @@ def test_corruption_in_old_state_is_reported_and_swept(sound_odd: Path, tmp_path
     assert str(damage) == f"record {key(2200).hex()} of table steps: its checksum is wrong"
     with closing(open_store(tmp_path / ".graft")) as store:
         assert store.get("steps", key(2200)) is None
-        store.commit(Turn(sweep=True))
+        store.commit(WriteBatch(sweep=True))
     assert verify(tmp_path / ".graft").damages == ()
 
 
@@ -227,16 +227,16 @@ def test_corrupt_frame_header_marks_entries_corrupt_not_missing(tmp_path: Path) 
     """Applied entries are known to be correct, but the lost frame may have replaced later ones."""
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
-        store.commit(Turn(entries=[LogEntry(i, 1, b"old") for i in range(1, 9)], hard_state=b"vote"))
-        store.commit(Turn(applied=4))
-        store.commit(Turn(truncate_from=7, entries=[LogEntry(7, 2, b"new"), LogEntry(8, 2, b"new")]))
-        store.commit(Turn(entries=[LogEntry(9, 2, b"last")]))
+        store.commit(WriteBatch(entries=[LogEntry(i, 1, b"old") for i in range(1, 9)], hard_state=b"vote"))
+        store.commit(WriteBatch(applied=4))
+        store.commit(WriteBatch(truncate_from=7, entries=[LogEntry(7, 2, b"new"), LogEntry(8, 2, b"new")]))
+        store.commit(WriteBatch(entries=[LogEntry(9, 2, b"last")]))
     flip_byte(path, frames(path)[1][0] + 20)
     with closing(open_store(path)) as store:
         assert store.bounds() == LogBounds(1, 9, 4)
         assert store.damaged(1, 99) == [5, 6, 7, 8]
         assert store.entries(9, 9) == [LogEntry(9, 2, b"last")]
-        store.commit(Turn(repaired=[LogEntry(i, 2, b"good") for i in range(5, 9)]))
+        store.commit(WriteBatch(repaired=[LogEntry(i, 2, b"good") for i in range(5, 9)]))
     with closing(open_store(path)) as store:
         assert store.damaged(1, 99) == []
         assert len(store.entries(1, 99)) == 9
@@ -246,8 +246,8 @@ def test_log_ending_before_watermark_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
         for n in range(1, 4):
-            store.commit(Turn(entries=[LogEntry(n, 1, b"entry")], hard_state=b"vote"))
-        store.commit(Turn(applied=1))
+            store.commit(WriteBatch(entries=[LogEntry(n, 1, b"entry")], hard_state=b"vote"))
+        store.commit(WriteBatch(applied=1))
     flip_byte(path, frames(path)[-1][0] + 20)
     with pytest.raises(StoreCorrupt, match="the end of its log is missing after entry 2"):
         open_store(path)
@@ -260,7 +260,7 @@ def test_frames_before_a_torn_one_were_synced(tmp_path: Path) -> None:
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
         for n in range(1, 4):
-            store.commit(Turn(entries=[LogEntry(n, 1, b"entry %d;" % n)], hard_state=b"vote"))
+            store.commit(WriteBatch(entries=[LogEntry(n, 1, b"entry %d;" % n)], hard_state=b"vote"))
     flip_byte(path, frames(path)[1][0] + 20)
     flip_log(path, b"entry 3;")
     with pytest.raises(StoreCorrupt, match="the end of its log is missing after entry 1"):
@@ -271,7 +271,7 @@ def test_frames_before_a_torn_one_were_synced(tmp_path: Path) -> None:
 def test_newest_segment_with_corrupt_header_is_rejected_not_removed(tmp_path: Path, offset: int) -> None:
     path = tmp_path / ".graft"
     with closing(open_store(path)) as store:
-        store.commit(Turn(hard_state=b"vote"))
+        store.commit(WriteBatch(hard_state=b"vote"))
     flip_byte(path, offset)
     with pytest.raises(StoreCorrupt, match=r"\.log is not a segment of the log"):
         open_store(path)
@@ -293,7 +293,7 @@ def test_a_damaged_entry_can_be_purged(damaged: Path, index: int) -> None:
     flip_log(damaged, b"entry %d;" % index)
     assert verify(damaged).damages
     with closing(open_store(damaged)) as store:
-        store.commit(Turn(purge_to=350))
+        store.commit(WriteBatch(purge_to=350))
         assert (store.bounds().first, store.bounds().last) == (351, 597)
         assert store.bounds().purged_term == 18
         assert [entry.index for entry in store.entries(1, 9999, 1 << 30)] == list(range(351, 598))
@@ -305,7 +305,7 @@ def test_corrupt_entry_can_be_truncated(damaged: Path, index: int) -> None:
     """A new leader's entries replace it and its neighbours."""
     flip_log(damaged, b"entry %d;" % index)
     with closing(open_store(damaged)) as store:
-        store.commit(Turn(truncate_from=590, entries=[LogEntry(590, 40, b"of another leader")]))
+        store.commit(WriteBatch(truncate_from=590, entries=[LogEntry(590, 40, b"of another leader")]))
         assert [entry.index for entry in store.entries(580, 9999, 1 << 30)] == list(range(580, 591))
     assert verify(damaged).damages == ()
 

@@ -12,11 +12,11 @@ import pytest
 from attrs import evolve
 
 from graft.errors import StorageError, StoreCorrupt, StoreFormatUnknown, StoreHeld
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.platform.processes import start_time
-from graft.storage import open_reader, open_store, read_holder
+from graft.storage import open_reader, open_store, read_lock_owner
 from graft.storage.directory import ENCRYPTED_FORMAT, FORMAT, Layout, run_migrations, write_format
-from graft.storage.lock import DirectoryLock, Holder
+from graft.storage.lock import DirectoryLock, LockOwner
 from tests.storage import children
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs to be root to become somebody else")
@@ -166,7 +166,7 @@ def test_interrupted_initialization_is_completed_on_next_open(tmp_path: Path, le
         else:
             (path / name).write_bytes((other / name).read_bytes() if name == "format" else b"")
     store = open_store(path)
-    store.commit(Turn(hard_state=b"x"))
+    store.commit(WriteBatch(hard_state=b"x"))
     store.close()
     assert sorted(os.listdir(path)) == [".gitignore", "format", "lock", "store"]
 
@@ -217,8 +217,8 @@ def test_lock_error_names_owner(tmp_path: Path) -> None:
         # A reader needs no lock.
         reader = open_reader(path)
         assert reader.get("runs", b"counter") == b"1"
-        assert reader.holder is not None
-        assert reader.holder.is_alive()
+        assert reader.owner is not None
+        assert reader.owner.is_alive()
         reader.close()
     finally:
         child.communicate()
@@ -241,7 +241,7 @@ def test_process_cannot_open_store_twice(tmp_path: Path) -> None:
         open_store(path)
     with pytest.raises(StorageError, match="already open in this process"):
         open_reader(path)
-    store.commit(Turn(hard_state=b"unharmed"))
+    store.commit(WriteBatch(hard_state=b"unharmed"))
     store.close()
 
 
@@ -254,7 +254,7 @@ def test_killed_owner_releases_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     pid = int(child.stdout.readline().split()[1])
     child.kill()
     child.communicate()
-    owner = read_holder(path / "lock")
+    owner = read_lock_owner(path / "lock")
     assert owner is not None
     assert (owner.pid, owner.is_alive(), owner.closed_at) == (pid, False, None)
     started = time.monotonic()
@@ -264,7 +264,7 @@ def test_killed_owner_releases_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_reused_pid_is_not_mistaken_for_owner() -> None:
-    ours = Holder.of_this_process("graft")
+    ours = LockOwner.of_this_process("graft")
     assert ours.is_alive()
     assert start_time(os.getpid()) == ours.started > 0
     assert not evolve(ours, started=ours.started - 1).is_alive()
@@ -288,13 +288,13 @@ def test_invalid_lock_file_content_is_ignored(tmp_path: Path, content: bytes) ->
     open_store(path).close()
     (path / "lock").write_bytes(content)
     open_store(path).close()
-    owner = read_holder(path / "lock")
+    owner = read_lock_owner(path / "lock")
     assert owner is not None
     assert owner.pid == os.getpid()
 
 
 def test_owner_description_includes_host_and_date() -> None:
-    owner = evolve(Holder.of_this_process("graft run"), since=0.0, host="elsewhere", pid=7)
+    owner = evolve(LockOwner.of_this_process("graft run"), since=0.0, host="elsewhere", pid=7)
     assert re.fullmatch(
         r"process 7 on host elsewhere \(graft run, since 19\d\d-\d\d-\d\d \d\d:\d\d\)", owner.describe()
     )

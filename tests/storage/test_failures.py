@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from graft.errors import StoreFull, StoreReadOnly
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.storage import open_store, verify
 from tests.storage import children
 
@@ -75,7 +75,7 @@ def test_store_creation_fails_on_full_disk(small_disk: Path) -> None:
 def test_read_only_disk_allows_only_reads(small_disk: Path) -> None:
     path = small_disk / ".graft"
     store = open_store(path)
-    store.commit(Turn(hard_state=b"x"))
+    store.commit(WriteBatch(hard_state=b"x"))
     store.close()
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(StoreReadOnly) as caught:

@@ -13,7 +13,7 @@ import pytest
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
-from graft.interfaces import LogBounds, LogEntry, Turn
+from graft.interfaces import LogBounds, LogEntry, WriteBatch
 from graft.storage import segment_log
 from graft.storage.batches import bounds_after, purge_end
 from graft.storage.records import EMPTY
@@ -32,7 +32,7 @@ class Content:
     hard_state: bytes | None = None
     entries: tuple[LogEntry, ...] = ()
 
-    def after(self, batch: Turn) -> Content:
+    def after(self, batch: WriteBatch) -> Content:
         retained = [
             log_entry
             for log_entry in self.entries
@@ -68,7 +68,7 @@ class Member:
     def open(self) -> SegmentLog:
         return SegmentLog(self.disk, Path("simulated"), self.proof)
 
-    def next_batch(self) -> Turn:
+    def next_batch(self) -> WriteBatch:
         bounds, rng = self.expected.bounds, self.rng
         has_space = self.disk.room is None  # entries that a rejected batch would truncate must not be applied
         truncate = rng.randint(bounds.applied + 1, bounds.last + 1) if has_space and rng.random() < 0.2 else None
@@ -82,7 +82,7 @@ class Member:
         purge_to = bounds.applied if rng.random() < 0.2 else None
         retained = [log_entry for log_entry in self.expected.entries if log_entry.index < start]
         repaired = rng.sample(retained, 1) if retained and rng.random() < 0.1 else []
-        return Turn(entries, truncate, hard_state, purge_to=purge_to, repaired=repaired)
+        return WriteBatch(entries, truncate, hard_state, purge_to=purge_to, repaired=repaired)
 
     def write(self) -> None:
         batch = self.next_batch()

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from graft.errors import StorageError
-from graft.interfaces import LogEntry, Turn, Usage
+from graft.interfaces import LogEntry, Usage, WriteBatch
 from graft.storage import open_store
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS, Level, check_disk, describe, level_of
 
@@ -60,11 +60,11 @@ def test_undersized_file_system_is_rejected(
 def test_store_over_lowered_quota_allows_deletion(tmp_path: Path) -> None:
     store = open_store(tmp_path / "d", quota_bytes=16 * MIB)
     for n in range(100):
-        store.commit(Turn(changes=[("values", b"%d" % n, b"v" * 100_000)]))
+        store.commit(WriteBatch(changes=[("values", b"%d" % n, b"v" * 100_000)]))
     store.close()
     store = open_store(tmp_path / "d", quota_bytes=MIB)
     assert store.usage().used_bytes > 3 * MIB
-    store.commit(Turn(entries=[LogEntry(1, 1, b"a command that removes")], applied=1))
-    store.commit(Turn(changes=[("values", b"%d" % n, None) for n in range(100)]))
+    store.commit(WriteBatch(entries=[LogEntry(1, 1, b"a command that removes")], applied=1))
+    store.commit(WriteBatch(changes=[("values", b"%d" % n, None) for n in range(100)]))
     assert store.usage().used_bytes < MIB
     store.close()

@@ -36,6 +36,6 @@ async def open_teams(directory, **more):
     field = Field(directory, ["a"])
     settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"}, **more)
     async with open_member_process(
-        settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web
+        settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web
     ):
         yield Teams(field)

@@ -15,7 +15,7 @@ from graft.app.location import Location
 from graft.config import load
 from graft.errors import GraftError, UsageError
 from graft.member.server.process import open_member_process
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from graft.web.local import open_backend, open_local_web
 from graft.web.member import open_member_web
 from tests.server.harness import Field
@@ -77,7 +77,7 @@ async def knows_lag(api):
 
 
 def kill_owner(data):
-    if has_owner(data) and (pid := read_holder(data / LOCK).pid) != os.getpid():
+    if has_owner(data) and (pid := read_lock_owner(data / LOCK).pid) != os.getpid():
         with suppress(ProcessLookupError):  # an idle daemon exits by itself
             os.kill(pid, signal.SIGKILL)
         until_sync(lambda: not has_owner(data))
@@ -132,7 +132,7 @@ async def test_member_serves_https_and_adopts_a_local_run_only_on_request(data):
     settings = field.settings("a", [], **web, **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
     context = ssl.create_default_context(cafile=field.files.authority)
     context.check_hostname = False
-    member = open_member_process(settings, peers=list, log=field.tell, audit=field.audited.append, web=open_member_web)
+    member = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)
     async with member, field.client() as client:
         (url,) = (line.split()[-1] for line in field.lines if "serves the web UI" in line)
         assert url.startswith("https://")

@@ -344,7 +344,7 @@ class ExpressionTyper:
             message,
             expr.at,
             span=(problem.start, problem.end),
-            expected=problem.wanted,
+            expected=problem.expected,
             got=problem.got,
             suggestion=problem.suggestion,
             notes=notes,

@@ -74,7 +74,9 @@ class _Checker:
         start, end = self.parsed.span(tree)
         if last is not None:
             start = max(start, end - last)
-        self.problems.append(Problem(error.code, error.message, start, end, error.wanted, error.got, error.suggestion))
+        self.problems.append(
+            Problem(error.code, error.message, start, end, error.expected, error.got, error.suggestion)
+        )
         return "any"
 
     def text(self, tree: Tree) -> str:
@@ -158,7 +160,7 @@ class _Checker:
             for name, field in expected[1]:
                 if name not in known and not computed and field != "any" and head(field) != "optional":
                     self.report(
-                        TypeProblem("GR132", f"the field `{name}` is missing", wanted=format_type(expected)), tree
+                        TypeProblem("GR132", f"the field `{name}` is missing", expected=format_type(expected)), tree
                     )
         return type_
 
@@ -497,8 +499,8 @@ class _Checker:
             return self.infer(tree)
         type_ = self.infer_non_null(tree)
         if not any(assignable(type_, accepted) for accepted in parameter.accepts):
-            message = f"argument `{parameter.name}` of {function}() must be {parameter.wanted}"
-            return self.report(TypeProblem("GR131", message, None, parameter.wanted, format_type(type_)), tree)
+            message = f"argument `{parameter.name}` of {function}() must be {parameter.expected}"
+            return self.report(TypeProblem("GR131", message, None, parameter.expected, format_type(type_)), tree)
         return type_
 
     def column(self, tree: Tree, records: Type) -> Type:

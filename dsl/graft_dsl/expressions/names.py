@@ -24,7 +24,7 @@ class TypeProblem(msgspec.Struct, frozen=True):
     code: str
     message: str
     suggestion: str | None = None
-    wanted: str | None = None
+    expected: str | None = None
     got: str | None = None
 
 
@@ -67,7 +67,7 @@ def _bare_node(node: str, rest: str) -> TypeProblem:
         "GR122",
         f"`{text}` is a node, not a value",
         suggestion,
-        wanted=format_names([f".{candidate}" for candidate in NODE_FIELDS]),
+        expected=format_names([f".{candidate}" for candidate in NODE_FIELDS]),
     )
 
 
@@ -92,7 +92,7 @@ def _unknown_node(first: str, field: str, scope: ExpressionScope) -> TypeProblem
     if guess:
         return TypeProblem("GR120", f"unknown node `{first}`", f"did you mean `{node_text(guess)}.{field}`?")
     known = format_names(scope.nodes) if 0 < len(scope.nodes) <= MAX_SHOWN_NODES else None
-    return TypeProblem("GR120", f"no node `{first}` in this scope", wanted=known)
+    return TypeProblem("GR120", f"no node `{first}` in this scope", expected=known)
 
 
 def _unknown_name(name: str, scope: ExpressionScope) -> TypeProblem:
@@ -147,11 +147,11 @@ def unknown_field(base: str, type_: Type, name: str) -> TypeProblem:
             return TypeProblem("GR121", message, f"declare it: `[params.{name}]`")
         got = None if guess else format_names(known) if known else "no fields"
         return TypeProblem(
-            "GR121", message, f"did you mean `{_field_text(base, guess)}`?" if guess else None, wanted=got
+            "GR121", message, f"did you mean `{_field_text(base, guess)}`?" if guess else None, expected=got
         )
     suggestion = None
     if head(plain) == "list":
         suggestion = f"use `column({base}, '{name}')` for the field of every item, or `{base}[0].{name}`"
     elif plain == "string":
         suggestion = f'parse JSON with `from_json({base}).{name}`, or set `output = "json"` on the node'
-    return TypeProblem("GR121", f"`{base}` has no fields", suggestion, wanted="record", got=format_type(plain))
+    return TypeProblem("GR121", f"`{base}` has no fields", suggestion, expected="record", got=format_type(plain))

@@ -168,7 +168,7 @@ def check_literal_equality(op: str, text: str, type_: Type, value: Any) -> TypeP
         return TypeProblem("GR133", f"{value!r} is not a {plain}", None, f"{plain} in ISO 8601 format")
     error = check_equality(op, type_, infer(value))
     if error is not None and is_string(plain) and kind(value) in ("int", "float"):
-        return TypeProblem(error.code, error.message, f"'{value}'", error.wanted, error.got)
+        return TypeProblem(error.code, error.message, f"'{value}'", error.expected, error.got)
     return error
 
 

@@ -19,7 +19,7 @@ class Problem(Struct, frozen=True):
     message: str
     start: int
     end: int
-    wanted: str | None = None
+    expected: str | None = None
     got: str | None = None
     suggestion: str | None = None
 

@@ -257,7 +257,7 @@ _WRITERS: dict[type, Callable[[Any], Schema]] = {
     ErrorType: lambda shape: {"type": "string", "minLength": 1},
     TemplateText: lambda shape: {"type": _SCALAR},
     KeyPart: lambda shape: _string_schema(Text()),
-    FilePath: lambda shape: _string_schema(Text(shape.wanted)),
+    FilePath: lambda shape: _string_schema(Text(shape.expected)),
     Condition: lambda shape: {"type": ["string", "boolean"]},
     InvariantExpression: lambda shape: {"type": "string", "minLength": 1},
     Items: lambda shape: {"type": ["string", "array", "object"], **_ANY_KEY},

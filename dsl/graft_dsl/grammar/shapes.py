@@ -16,7 +16,7 @@ from graft_dsl.grammar.names import TARGET
 class Text(msgspec.Struct, frozen=True):
     """A literal string."""
 
-    wanted: str = "a string"
+    expected: str = "a string"
     empty: bool = False
     plain: bool = False  # reject `${…}`
 
@@ -110,7 +110,7 @@ class ErrorType(msgspec.Struct, frozen=True):
 class TemplateText(msgspec.Struct, frozen=True):
     """A scalar or a template. A string that is a single `${…}` keeps the expression's type."""
 
-    wanted: str = "a string"
+    expected: str = "a string"
 
 
 class KeyPart(msgspec.Struct, frozen=True):
@@ -120,7 +120,7 @@ class KeyPart(msgspec.Struct, frozen=True):
 class FilePath(msgspec.Struct, frozen=True):
     """A path, which may be a template."""
 
-    wanted: str = "a path"
+    expected: str = "a path"
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -263,7 +263,7 @@ def describe_shape(shape: Shape, plural: bool = False) -> str:
     """Describe a shape for diagnostics, e.g. "a list of node names"."""
     match shape:
         case Text() | TemplateText() | FilePath():
-            return "strings" if plural else shape.wanted
+            return "strings" if plural else shape.expected
         case Name():
             return (
                 f"{shape.of} names" if plural else f"the name of {'an' if shape.of[0] in 'aeiou' else 'a'} {shape.of}"

@@ -17,7 +17,7 @@ def compile_errors(draft: Draft) -> list[tuple[tuple[Any, ...], str]]:
     analysis = inspect_text(draft.text(), filename="flow.toml", base=pathlib.Path(), allow_outside=True)
     if analysis.flow is None:
         return [((), diagnostic.message) for diagnostic in analysis.diagnostics]
-    return [(error.at, error.message) for error in analysis.flow.report.found if error.severity == "error"]
+    return [(error.at, error.message) for error in analysis.flow.report.pending if error.severity == "error"]
 
 
 def replace_invalid_parts(draft: Draft) -> None:

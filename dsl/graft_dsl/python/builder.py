@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from graft.errors import import_hint
 from graft_dsl.python.documents import Inspection, write_documents
-from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
+from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording, iter_nodes
 from graft_dsl.python.references import RUNTIME_VALUE, Misuse, Reference
 from graft_dsl.python.steps import FlowFunction, PlannedScope
@@ -165,12 +165,12 @@ def _error_document(error: BaseException, file: str) -> WrittenDocument:
         location = _syntax_error_location(error)
         places = [location, *(frame for frame in places if frame.file != location.file)]
     if not places:
-        places = [WrittenPlace(file, (1, 1, 0, 0), WHOLE)]
+        places = [WrittenLocation(file, (1, 1, 0, 0), WHOLE)]
     callers = tuple(("called here", ("caller", number)) for number in range(1, min(len(places), MAX_CALLERS + 1)))
     code, message, suggestion = _describe_error(error)
     problem = WrittenProblem(code, message, ("caller", 0), suggestion, callers)
-    table: dict[Any, WrittenPlace] = {("caller", index): frame for index, frame in enumerate(places)}
-    return WrittenDocument({}, {(): WrittenPlace(file, (1, 1, 0, 0), WHOLE)} | table, (problem,))
+    table: dict[Any, WrittenLocation] = {("caller", index): frame for index, frame in enumerate(places)}
+    return WrittenDocument({}, {(): WrittenLocation(file, (1, 1, 0, 0), WHOLE)} | table, (problem,))
 
 
 def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
@@ -202,10 +202,10 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint
 
 
-def _syntax_error_location(error: SyntaxError) -> WrittenPlace:
+def _syntax_error_location(error: SyntaxError) -> WrittenLocation:
     line, column = error.lineno or 1, max(0, (error.offset or 1) - 1)
     end = max(column + 1, (error.end_offset or 0) - 1) if error.end_lineno == error.lineno else column + 1
-    return WrittenPlace(error.filename or "", (line, line, column, end), WHOLE)
+    return WrittenLocation(error.filename or "", (line, line, column, end), WHOLE)
 
 
 def _user_call_sites(error: BaseException) -> list[CallSite]:

@@ -57,7 +57,7 @@ from graft_dsl.python.casts import cast_tree, narrow_cast, without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
 from graft_dsl.python.literals import LiteralTracer, Source
-from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenPlace, WrittenProblem
+from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -295,7 +295,7 @@ class _Writer:
     flow: Recording
     inspection: Inspection
     names: dict[int, str]
-    places: dict[KeyPath, WrittenPlace] = field(factory=dict, init=False)
+    places: dict[KeyPath, WrittenLocation] = field(factory=dict, init=False)
     problems: list[WrittenProblem] = field(factory=list, init=False)
     needs: dict[int, dict[str, Argument]] = field(factory=dict, init=False)  # by `id` of the dependent node
     block: RecordedBlock = field(init=False)  # the current scope
@@ -314,7 +314,7 @@ class _Writer:
         function: FlowFunction = self.flow.flow
         self.block = self.flow.root
         code = function.function.__code__
-        where = WrittenPlace(code.co_filename, (code.co_firstlineno,) * 2 + (0, 0), None, function.function.__name__)
+        where = WrittenLocation(code.co_filename, (code.co_firstlineno,) * 2 + (0, 0), None, function.function.__name__)
         self.places |= {(): where, ("nodes",): where, ("outputs",): attrs.evolve(where, argument="return")}
         self.lint(function, where)
         self.declared = declared_types(function)
@@ -359,7 +359,7 @@ class _Writer:
     def report(self, error: Misuse, at: KeyPath, severity: Severity = "error") -> None:
         self.problems.append(WrittenProblem(error.code, str(error), at, error.suggestion, severity=severity))
 
-    def lint(self, function: FlowFunction, where: WrittenPlace) -> None:
+    def lint(self, function: FlowFunction, where: WrittenLocation) -> None:
         """Report the mistakes that only static analysis of the source can find."""
         for mistake, location, severity in lint_flow_function(function.function):
             at = ("silent", len(self.places))
@@ -367,7 +367,7 @@ class _Writer:
             self.report(mistake, at, severity)
         for called, position in find_nondeterministic_calls(function.function):
             at = ("early", len(self.places))
-            self.places[at] = WrittenPlace(where.file, position, WHOLE)
+            self.places[at] = WrittenLocation(where.file, position, WHOLE)
             text = f"`{called}` is called once, at compile time, so every run gets the same value"
             hint = "call it in a `@task`, or make it a param"
             self.problems.append(WrittenProblem("GR606", text, at, hint, severity="warning"))
@@ -389,7 +389,7 @@ class _Writer:
 
     # Params
 
-    def params(self, function: FlowFunction, where: WrittenPlace) -> dict[str, Any]:
+    def params(self, function: FlowFunction, where: WrittenLocation) -> dict[str, Any]:
         hints = resolved_hints(function.function)
         tables = {}
         for name, param in function.params.items():

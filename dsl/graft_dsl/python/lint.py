@@ -24,7 +24,7 @@ from graft.plan.python_types import ANY, BOOL, NONE, PythonType, annotated_type,
 from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
 from graft_dsl.python.declared_types import resolved_hints
-from graft_dsl.python.locations import WHOLE, WrittenPlace
+from graft_dsl.python.locations import WHOLE, WrittenLocation
 from graft_dsl.python.references import Misuse, Reference, is_internal
 from graft_dsl.python.scope_variables import expression
 from graft_dsl.python.snapshots import PACKAGE
@@ -53,7 +53,7 @@ _IN_TASK: Final = "move this test into a `@task`"
 
 class LintFinding(NamedTuple):
     error: Misuse
-    place: WrittenPlace
+    location: WrittenLocation
     severity: Severity
 
 
@@ -80,7 +80,7 @@ class _Reader:
     definition: ast.FunctionDef
     types: dict[str, PythonType]
     is_helper: bool = False
-    mistakes: dict[WrittenPlace, LintFinding] = field(factory=dict)
+    mistakes: dict[WrittenLocation, LintFinding] = field(factory=dict)
     calls: set[Any] = field(factory=set)  # those already followed
     nested: dict[str, ast.FunctionDef] = field(factory=dict, init=False)
     bindings: Counter[str] = field(factory=Counter, init=False)
@@ -185,9 +185,9 @@ class _Reader:
                 evolve(self, function=function, definition=definition, types=types, is_helper=True).read()
 
     def report(self, error: Misuse, position: Position, severity: Severity) -> None:
-        place = WrittenPlace(self.function.__code__.co_filename, position, WHOLE)
-        if severity == "error" or place not in self.mistakes:
-            self.mistakes[place] = LintFinding(error, place, severity)
+        location = WrittenLocation(self.function.__code__.co_filename, position, WHOLE)
+        if severity == "error" or location not in self.mistakes:
+            self.mistakes[location] = LintFinding(error, location, severity)
 
     def constant(self, node: ast.expr) -> Any:
         """Return the value of a literal, a global, or an attribute of a module or a class; otherwise `...`."""

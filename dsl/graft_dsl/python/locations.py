@@ -18,7 +18,7 @@ from attrs import define, field, frozen
 
 from graft.plan.python_types import ANY, PythonType
 from graft.plan.signature import Signature
-from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourcePlace
+from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourceLocation
 from graft_dsl.python.recording import CallSite
 from graft_dsl.python.sources import Position, span_of
 from graft_dsl.toml.large_integers import report_large_integers
@@ -31,7 +31,7 @@ _NOWHERE: Final = (0, 0, 0, 0)
 
 
 @frozen
-class WrittenPlace:
+class WrittenLocation:
     """A picklable source location.
 
     `argument` is the index or name of a call argument, or None for the callee. If `function` is set, the location is
@@ -61,7 +61,7 @@ class WrittenDocument:
     """A picklable flow document, with source locations by key path. The path `()` is always present."""
 
     table: dict[str, Any]
-    places: dict[Path, WrittenPlace]
+    places: dict[Path, WrittenLocation]
     problems: tuple[WrittenProblem, ...] = ()
     signatures: dict[str, Signature] = field(factory=dict)  # for commands that do not import the tasks
     result_shape: Any = None  # the containers that the flow function returns
@@ -74,14 +74,14 @@ class Positions:
 
     _cache: dict[int, list[Any]] = field(factory=dict, init=False)
 
-    def locate(self, site: CallSite, argument: int | str | None = None) -> WrittenPlace:
+    def locate(self, site: CallSite, argument: int | str | None = None) -> WrittenLocation:
         code = site.code
         if id(code) not in self._cache:
             self._cache[id(code)] = list(code.co_positions())
         position = next(islice(self._cache[id(code)], max(0, site.offset // 2), None), (None,) * 4)
         line, end, column, end_column = position
         line = line or code.co_firstlineno
-        return WrittenPlace(code.co_filename, (line, end or line, column or 0, end_column or 0), argument)
+        return WrittenLocation(code.co_filename, (line, end or line, column or 0, end_column or 0), argument)
 
 
 @define
@@ -105,19 +105,19 @@ class PythonSource:
         report_large_integers(self.document.table, report)
         return self.document.table
 
-    def place(self, at: Path, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+    def locate(self, at: Path, part: Part, span: tuple[int, int] | None) -> SourceLocation:
         """Locate a path or its nearest ancestor. `span` refers to generated text, so it is ignored."""
         places, at = self.document.places, tuple(at)
         rest: Path = ()
         while at and at not in places:
             if at in self.borrowed:
                 source, path = self.borrowed[at]
-                return source.place((*path, *rest), part, span)
+                return source.locate((*path, *rest), part, span)
             at, rest = at[:-1], (at[-1], *rest)
         location = places[at]
         if location.file not in self._modules:
             self._modules[location.file] = _Module(location.file)
-        return self._modules[location.file].place(location, rest, part)
+        return self._modules[location.file].locate(location, rest, part)
 
 
 @define(slots=False)
@@ -147,7 +147,7 @@ class _Module:
         calls = (node for node in self.nodes if isinstance(node, ast.Call))
         return {(node.end_lineno or 0, node.end_col_offset or 0): node for node in calls}
 
-    def place(self, location: WrittenPlace, rest: Path, part: Part) -> SourcePlace:
+    def locate(self, location: WrittenLocation, rest: Path, part: Part) -> SourceLocation:
         line, end_line, _, end_column = location.position
         if location.function:
             return self._to_span(self._definition(location, rest, part) or (line, line, 0, 0))
@@ -175,7 +175,7 @@ class _Module:
                 return span_of(node.generators[0].iter)
         return None
 
-    def _definition(self, location: WrittenPlace, rest: Path, part: Part) -> Position | None:
+    def _definition(self, location: WrittenLocation, rest: Path, part: Part) -> Position | None:
         """Locate a function's name, parameter or return value."""
         for node in self.nodes:
             if not isinstance(node, ast.FunctionDef) or node.name != location.function:
@@ -195,7 +195,7 @@ class _Module:
             return node.lineno, node.lineno, start, start + len(node.name.encode())
         return None
 
-    def _to_span(self, position: Position) -> SourcePlace:
+    def _to_span(self, position: Position) -> SourceLocation:
         """Convert a position to a span, clipped to its first line."""
         line, end_line, column, end_column = position
         text = self.lines[line - 1] if 0 < line <= len(self.lines) else ""
@@ -205,7 +205,7 @@ class _Module:
             end_column = len(data.rstrip())
         start = len(data[:column].decode(errors="replace"))
         end = len(text.rstrip()) if end_line > line else len(data[:end_column].decode(errors="replace"))
-        return SourcePlace(display_path(self.file), line, start + 1, max(end, start + 1) + 1, text)
+        return SourceLocation(display_path(self.file), line, start + 1, max(end, start + 1) + 1, text)
 
 
 def display_path(file: str) -> str:

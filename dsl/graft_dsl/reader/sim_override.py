@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from graft_dsl.diagnostics import At, Part, SourcePlace, SourceText
+from graft_dsl.diagnostics import At, Part, SourceLocation, SourceText
 from graft_dsl.toml.locations import Path
 
 SIM = "sim"
@@ -53,8 +53,8 @@ class OverriddenSource(msgspec.Struct, frozen=True, eq=False):
     def name(self) -> str:
         return self.own.name
 
-    def place(self, at: At, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+    def locate(self, at: At, part: Part, span: tuple[int, int] | None) -> SourceLocation:
         if not isinstance(at, tuple) or at[:1] != (SIM,) or self.splice.is_inherited(at):
-            return self.own.place(at, part, span)
+            return self.own.locate(at, part, span)
         size = next(size for size in range(len(at), 0, -1) if at[:size] in self.splice.places)
-        return self.splice.source.place((*self.splice.places[at[:size]], *at[size:]), part, span)
+        return self.splice.source.locate((*self.splice.places[at[:size]], *at[size:]), part, span)

@@ -161,7 +161,7 @@ class ValueReader:
         if shape.plain and self.reject_template(value, at):
             return INVALID
         if not value.strip() and not shape.empty:
-            self.report.error("GR012", f"{quoted(self.format_key(at))} is empty", at, expected=shape.wanted)
+            self.report.error("GR012", f"{quoted(self.format_key(at))} is empty", at, expected=shape.expected)
             return INVALID
         return value
 
@@ -474,7 +474,7 @@ class ValueReader:
             self.warn_foreign_template(value, at)
             if "${" in value:
                 return self.templated(value, at)
-        return self.text(Text(shape.wanted), value, at)
+        return self.text(Text(shape.expected), value, at)
 
     def templated(self, text: str, at: At) -> Expr:
         return self.leaf(parse_template(text, self.names), at)
@@ -488,7 +488,7 @@ class ValueReader:
                 problem.message,
                 at,
                 span=(problem.start, problem.end),
-                expected=problem.wanted,
+                expected=problem.expected,
                 got=problem.got,
                 suggestion=problem.suggestion,
             )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 from attrs import define, field
 
-from graft_dsl.diagnostics import Part, SourcePlace
+from graft_dsl.diagnostics import Part, SourceLocation
 
 if TYPE_CHECKING:
     from graft_dsl.toml.path_index import PathIndex
@@ -27,7 +27,7 @@ class DocumentSource(Protocol):
     name: str
     borrowed: dict[Path, tuple[DocumentSource, Path]]
 
-    def place(self, at: Path, part: Part, span: tuple[int, int] | None) -> SourcePlace: ...
+    def locate(self, at: Path, part: Part, span: tuple[int, int] | None) -> SourceLocation: ...
 
 
 class Offset(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ class TomlSource:
     _last_line: tuple[int, str] = field(default=(-1, ""), init=False)
     _last_text: tuple[Span, list[int]] = field(default=((0, 0), []), init=False)
 
-    def place(self, at: Path | Offset, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+    def locate(self, at: Path | Offset, part: Part, span: tuple[int, int] | None) -> SourceLocation:
         """Locate a path, or its nearest ancestor in the document."""
         if isinstance(at, Offset):
             return self.at_offset(at.start, at.end)
@@ -59,7 +59,7 @@ class TomlSource:
         while at and at not in index.values:
             if at in self.borrowed:
                 source, path = self.borrowed[at]
-                return source.place((*path, *rest), part, span)
+                return source.locate((*path, *rest), part, span)
             at, rest = at[:-1], (at[-1], *rest)
         if rest:
             part, span = "key", None
@@ -93,7 +93,7 @@ class TomlSource:
             self._last_line = (number, self.text[first:last])
         return self._last_line[1]
 
-    def at_offset(self, start: int, end: int) -> SourcePlace:
+    def at_offset(self, start: int, end: int) -> SourceLocation:
         """Locate `text[start:end]`, clipped to its first line."""
         if self._lines is None:
             self._lines = [0, *(i + 1 for i, char in enumerate(self.text) if char == "\n")]
@@ -103,7 +103,7 @@ class TomlSource:
         last = self._lines[line + 1] - 1 if line + 1 < len(self._lines) else len(self.text)
         end = max(min(end, last), start)
         column, end_column = start - first + 1, max(end - first + 1, start - first + 2)
-        return SourcePlace(self.name, line + 1, column, end_column, self._line(line, first, last))
+        return SourceLocation(self.name, line + 1, column, end_column, self._line(line, first, last))
 
 
 def _within(positions: list[int], offset: int, span: tuple[int, int]) -> Span:

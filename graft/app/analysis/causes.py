@@ -28,12 +28,12 @@ from graft.statuses import (
     JOB_PREFIX,
     LOST_MEMBER,
     LOST_RACE,
+    MANUAL,
     NEVER_STARTED,
     NOT_READY,
     NOT_SELECTED,
     NOTHING_CAUGHT,
     PAUSES,
-    PERSON,
     PLACEABLE,
     SIGNAL,
     SLEEPING,
@@ -136,10 +136,10 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
         if step.status == "uncertain":
             return  # resuming would not resolve it
         yield Cause("paused", f"the run was interrupted: continue it with `graft resume {run.run_id}`")
-    elif run.paused == PERSON and (run.is_left or step.status != "running"):
+    elif run.paused == MANUAL and (run.is_left or step.status != "running"):
         verb = "resume" if run.is_left else "unpause"
         yield Cause("paused", f"the run was {run.reason}: continue it with `graft {verb} {run.run_id}`")
-    elif run.paused != PERSON:
+    elif run.paused != MANUAL:
         yield Cause("paused", f"the run is paused: {PAUSES.get(run.paused, run.reason)}")  # type: ignore[call-overload]
 
 
@@ -376,7 +376,7 @@ def _rerun_causes(
         loop = tree.scope(step.path)
         yield Cause("round", f"the `until` condition of {loop} was false after the previous iteration", (loop,))
     failed: list[EventView] = []  # consecutive failures with the same reason
-    member, has_ended = "", False
+    member, has_finished = "", False
     for event in events:
         if event.reason.startswith(NOT_READY):
             continue
@@ -385,13 +385,13 @@ def _rerun_causes(
             failed = []
         if event.what == "backing_off":
             failed.append(event)
-        elif has_ended and event.what != "caught":
+        elif has_finished and event.what != "caught":
             yield Cause("generation", _describe_retry(event, run_events), at=event.at)
         elif event.what == "queued":
             yield from _queued_again(event, member)
         if event.what == "running":
             member = event.reason.removeprefix("on ") if event.reason.startswith("on ") else ""
-        has_ended = event.what in FINAL or (has_ended and event.what == "caught")
+        has_finished = event.what in FINAL or (has_finished and event.what == "caught")
     if failed:
         yield _retried(failed)
 

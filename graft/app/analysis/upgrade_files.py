@@ -39,12 +39,12 @@ async def stale_steps(source: RunReader, run: RunView, plan: Plan, base: Path, k
     """Find the steps that the plans alone would keep, although their files have changed."""
 
     def retained(changes: Sequence[FileChange], reasons: dict[str, str]) -> list[FileChange]:
-        kept_paths = {
+        reused_paths = {
             fate.path
             for fate in upgrade_effects(run, plan, keep, reasons)
             if fate.kind == "keep" or fate.reason == FAILED
         }
-        return [change for change in changes if _is_in(change.node, kept_paths) and not _is_in(change.node, keep)]
+        return [change for change in changes if _is_in(change.node, reused_paths) and not _is_in(change.node, keep)]
 
     reused = [
         fate.path

@@ -59,7 +59,7 @@ def _sim_argument(setting: re.Match[str]) -> str:
 
 if TYPE_CHECKING:
     from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
-    from graft_dsl.diagnostics import SourcePlace
+    from graft_dsl.diagnostics import SourceLocation
 
 SETTINGS: Final = {"repeated": "effect", "once": "retry", "left_behind": "undo", "cut_short": "retry"}
 """The setting to change for each built-in invariant whose subject is a step."""
@@ -111,7 +111,7 @@ def _timeout_advice(scenario: Scenario, result: FlowResult) -> Advice | None:
     return missed_deadline(scenario, result.trial) if names or result.status == "timed_out" else None
 
 
-def _locate(flow: FlowDecl, step: str, key: str) -> SourcePlace:
+def _locate(flow: FlowDecl, step: str, key: str) -> SourceLocation:
     """Locate a setting of a step, or of the flow if `step` is "". Fall back to the nearest enclosing definition."""
     block, source, at = flow.root, flow.source, tuple[str | int, ...]()
     for name in step.split("/"):
@@ -126,4 +126,4 @@ def _locate(flow: FlowDecl, step: str, key: str) -> SourcePlace:
             block = node.block
         else:
             break
-    return source.place((*at, key) if key else at, "key", None)
+    return source.locate((*at, key) if key else at, "key", None)

@@ -148,11 +148,11 @@ class TierRuns:
 
 @frozen
 class SweepSummary:
-    """The coverage of a sweep. `found` counts the findings, and `reruns` holds the full-tier results, if any."""
+    """The coverage of a sweep. `finding_count` counts the findings, and `reruns` holds the full-tier results, if any."""
 
     sweep: FlowSweep
     missing: Sequence[str]
-    found: int
+    finding_count: int
     reruns: FlowSweep | None = None
     coverage: CoverageReport = Factory(CoverageReport)
     advice: Sequence[Advice] = ()
@@ -169,7 +169,7 @@ class SweepSummary:
             "seconds": round(self.seconds, 3),
             "statuses": dict(sorted(sweep.statuses.items())),
             "faults": dict(sorted(sweep.fired.items())),
-            "found": self.found,
+            "found": self.finding_count,
             "needed_a_person": sorted(sweep.helped),
             "repeated": sorted(sweep.repeated),
             "not_tested": list(self.missing),
@@ -279,7 +279,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     missing = [] if is_interrupted else first.simulator.coverage_gaps(*(tier.sweep for tier in tiers))
     reported: set[tuple[str, str]] = set()
     for tier in tiers:
-        for number, failure in enumerate(tier.sweep.found.values()):
+        for number, failure in enumerate(tier.sweep.findings.values()):
             if failure.finding.key not in reported:
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
                 reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.seeds)
@@ -290,7 +290,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     reruns = tiers[1].sweep if len(tiers) > 1 else None
     reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))
     if options.save_seeds is not None:
-        failures = [failure for tier in tiers for failure in tier.sweep.found.values()]
+        failures = [failure for tier in tiers for failure in tier.sweep.findings.values()]
         findings = {failure.first.seed: failure.finding.text for failure in failures}
         run_unconfined(save_seeds, options.save_seeds, findings)
     if is_interrupted:

@@ -18,7 +18,7 @@ from graft.plan.validators import without_validators
 from graft.sim.flow.cases import CaseResult, run_case
 from graft.values import encode
 from graft.values.registry import LIBRARIES, registered
-from graft_dsl.diagnostics import At, Part, SourcePlace
+from graft_dsl.diagnostics import At, Part, SourceLocation
 from graft_dsl.python.references import fields_of, simplified
 from graft_dsl.python.steps import FlowFunction
 from graft_dsl.reader.sim_override import SIM, SimOverride
@@ -37,10 +37,10 @@ class CallingLine:
     name: str
     line: int
 
-    def place(self, at: At, part: Part, span: tuple[int, int] | None) -> SourcePlace:
+    def locate(self, at: At, part: Part, span: tuple[int, int] | None) -> SourceLocation:
         text = linecache.getline(self.name, self.line).rstrip()
         start = len(text) - len(text.lstrip())
-        return SourcePlace(self.name, self.line, start + 1, max(len(text), start + 1) + 1, text)
+        return SourceLocation(self.name, self.line, start + 1, max(len(text), start + 1) + 1, text)
 
 
 def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any], caller: CallingLine) -> Compiled:

@@ -20,7 +20,7 @@ from graft.cli.render.terminal import out
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.quantities import render_amount
 from graft.safe_text import plain_text
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView
@@ -150,7 +150,7 @@ def resource_row(resource: ResourceView) -> list[Span]:
 
 def waiting_text(summary: RunSummary, reasons: str) -> str:
     """Return what a run waits for. `reasons` come from the inbox, which unlike `summary.waiting` includes a pause."""
-    if summary.paused == PERSON:
+    if summary.paused == MANUAL:
         return reasons or summary.waiting or summary.reason
     return summary.waiting or reasons
 

@@ -23,7 +23,7 @@ from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.undo_blocks import SUFFIX
-from graft.statuses import ACTIVE, BAD, BETWEEN_ITERATIONS, FINAL, INTERRUPTED, PERSON, SLEEPING, STATUSES, UNPLACEABLE
+from graft.statuses import ACTIVE, BAD, BETWEEN_ITERATIONS, FINAL, INTERRUPTED, MANUAL, SLEEPING, STATUSES, UNPLACEABLE
 
 if TYPE_CHECKING:
     from graft.api.runs import MapView, RunView, StepProgress
@@ -200,7 +200,7 @@ class Board:
 
     def _pause(self, event: EventView) -> None:
         is_manual = event.reason.startswith("by ")
-        self.paused = "" if event.what != "paused" else PERSON if is_manual else event.reason
+        self.paused = "" if event.what != "paused" else MANUAL if is_manual else event.reason
         is_paused = bool(self.idle) and not self.idle[-1][1]
         if event.what == "paused" and not is_paused:
             self.idle = (*self.idle, (event.at, 0))
@@ -307,7 +307,7 @@ class Board:
         if counts["running"] or counts["cancelling"]:
             return False
         if self.paused:
-            return not (timers_count and self.paused == PERSON)  # keep following until it is unpaused
+            return not (timers_count and self.paused == MANUAL)  # keep following until it is unpaused
         if counts["ready"] or counts["queued"] or counts["backing_off"]:
             return False
         waiting = counts["waiting"] + counts["uncertain"]

@@ -14,7 +14,7 @@ from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView
@@ -32,7 +32,7 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
         (" ", ""),
         (formatting.status_phrase(view.condition), styles.style(styles.display_status(view.condition))),
     ]
-    is_redundant = view.paused == PERSON or view.waiting is not None  # the lines below already say so
+    is_redundant = view.paused == MANUAL or view.waiting is not None  # the lines below already say so
     held = view.paused and not is_redundant and f"paused: {view.paused}"
     for text in (view.reason, held, view.waiting and f"waiting for {view.waiting}"):
         if text:

@@ -23,7 +23,7 @@ from graft.cli.render.summary import headline
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
-from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, NOT_UNDONE, PERSON, STORE_FULL
+from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, MANUAL, NOT_UNDONE, STORE_FULL
 
 SMALL_MAP = 12
 MAX_ITEMS = 50
@@ -107,7 +107,7 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
         yield [(f"  warning: {view.signal_warning}", "yellow")]
     for name, text in format_params(view.plan, view.params):
         yield [(f"  {name} = {text}", "dim")]
-    if view.paused == PERSON:
+    if view.paused == MANUAL:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     if view.paused == STORE_FULL and view.waiting:
         yield [(f"  waiting for {display_reason(view.waiting)}", "yellow")]

@@ -19,10 +19,10 @@ from graft.sim.full.protection import Protection
 
 @frozen
 class Assessment:
-    """The overall result of a simulation. `found` counts the findings, and `summary` is None for a single run."""
+    """The overall result of a simulation. `finding_count` counts the findings, and `summary` is None for a single run."""
 
     coverage: CoverageReport
-    found: int = 0
+    finding_count: int = 0
     summary: SweepSummary | None = None
     is_strict: bool = False
     run_warnings: Sequence[Advice] = ()
@@ -48,15 +48,15 @@ class Assessment:
     @property
     def color(self) -> str:
         has_caveats = bool(self.gaps or self.warnings)
-        if self.found or self.missing or (self.is_strict and has_caveats):
+        if self.finding_count or self.missing or (self.is_strict and has_caveats):
             return "red"
         return "yellow" if has_caveats else "green"
 
     @property
     def verdict(self) -> str:
         """One line, which never claims a clean pass if there are gaps or warnings."""
-        if self.found:
-            return f"{counted(self.found, 'violation')} found"
+        if self.finding_count:
+            return f"{counted(self.finding_count, 'violation')} found"
         counts = {"warning": len(self.warnings), "coverage gap": len(self.gaps)}
         if not (caveats := [counted(count, noun) for noun, count in counts.items() if count]):
             return "no violations: all invariants held in every run"
@@ -87,7 +87,7 @@ def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = No
             yield paint(f"{explored_faults(summary.sweep)}: {'all' if is_complete else 'these'} survived", "green")
             return
         yield f"tried: {explored_faults(summary.sweep)}"
-    if not assessment.found and (summary is not None or assessment.color == "red"):
+    if not assessment.finding_count and (summary is not None or assessment.color == "red"):
         yield paint(assessment.verdict, assessment.color)
 
 

@@ -354,7 +354,7 @@ class ExternalRunner:
 
     async def _job_outcome(self, task: _Task) -> Outcome:
         """Wait until the end of the job is confirmed, however long the step is uncertain."""
-        if task.attempt.has_ended:  # restarted after an input was fetched, but a key runs only once
+        if task.attempt.has_finished:  # restarted after an input was fetched, but a key runs only once
             return Outcome("lost", error=task.error(SHORTAGE, "an input file was not on this member"))
         target = await self._resolve(task)
         confirm_seconds, delay = target.definition.common.confirm_timeout, 0.25
@@ -367,7 +367,7 @@ class ExternalRunner:
                     continue
                 if (outcome := await self._follow(task, task.session, target)) is not None:
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    task.attempt.may_run, task.attempt.has_ended = False, True
+                    task.attempt.may_run, task.attempt.has_finished = False, True
                     return outcome
                 delay = confirm_seconds
             except Unavailable as error:

@@ -26,7 +26,7 @@ from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, Succe
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
-from graft.engine.driver.orders import BeginAttempt, DetachJob, Order, StopAttempt, SubmitCommand
+from graft.engine.driver.orders import DetachJob, Order, RunAttempt, StopAttempt, SubmitCommand
 from graft.engine.jobs import DETACHED
 from graft.engine.records import JobRecord
 from graft.engine.registries.cache import key_digest
@@ -60,7 +60,7 @@ class JobAttempt:
 
     effect: StartAttempt
     may_run: bool
-    has_ended: bool = False
+    has_finished: bool = False
     cost: float = 0.0  # set when it has ended
 
 
@@ -91,8 +91,12 @@ class Attempts:
         may_batch: Returns whether all members can decode `SucceedAttempts`.
     """
 
-    def __init__(self, site: MemberEnvironment, engine: Engine, assigner: Assigner, time: EngineTime) -> None:
-        self._member, self._entropy, self._instruments = site.member, site.entropy, site.instruments
+    def __init__(self, environment: MemberEnvironment, engine: Engine, assigner: Assigner, time: EngineTime) -> None:
+        self._member, self._entropy, self._instruments = (
+            environment.member,
+            environment.entropy,
+            environment.instruments,
+        )
         self._engine, self._assigner, self._time = engine, assigner, time
         self._running: dict[tuple[StepKey, int], bool] = {}  # True if it must be reported as lost
         # Result sizes of finished attempts whose outcomes have not been applied yet.
@@ -103,7 +107,7 @@ class Attempts:
         self._held: list[StartAttempt] = []  # waiting for a lease
         self.jobs: dict[StepKey, JobAttempt] = {}
         self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
-        self.incarnation = site.entropy.u64() >> 1
+        self.incarnation = environment.entropy.u64() >> 1
         self.is_serving = self.is_stopping = False
         self.may_start: Callable[[], bool] = lambda: True
         self.may_batch: Callable[[], bool] = lambda: True
@@ -140,20 +144,18 @@ class Attempts:
         if step is None or step.token != effect.token or step.member != self._member:
             return None
         if step.job:
-            return self._begin_job(effect, self._engine.state.jobs[step.job])
+            return self._start_job(effect, self._engine.state.jobs[step.job])
         if step.status == "cancelling" and (effect.key, effect.token) not in self._running:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
-        return BeginAttempt(self._assigner.assignment(effect))
+        return RunAttempt(self._assigner.assignment(effect))
 
-    def _begin_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
+    def _start_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
         if self.job_attempt(effect.key, effect.token) is not None:
             return None
         self.jobs[effect.key] = JobAttempt(effect, may_run=effect.token != job.token or effect in self._suspended)
         self._suspended.discard(effect)
-        return BeginAttempt(
-            replace(self._assigner.assignment(effect), job=JobHandle(job.name, job.owner, job.executor))
-        )
+        return RunAttempt(replace(self._assigner.assignment(effect), job=JobHandle(job.name, job.owner, job.executor)))
 
     def job_attempt(self, key: StepKey, token: int) -> JobAttempt | None:
         """Return an attempt on an external executor, unless it has settled or was detached."""

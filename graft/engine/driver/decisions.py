@@ -48,7 +48,7 @@ class Decisions:
         self.is_standalone = False
         self.has_more = False  # the last time slice left work to do
 
-    def begin_term(self) -> None:
+    def start_term(self) -> None:
         self._backlog, self.has_more = self._engine.undecided(), True
 
     def end_term(self) -> None:
@@ -160,7 +160,7 @@ def batches(decided: list[tuple[Decide, Decision]]) -> Iterator[list[tuple[Decid
     batch: list[tuple[Decide, Decision]] = []
     size = 0
     for effect, decision in decided:
-        data = len(decision.data or b"") + sum(len(value) for _, value in decision.given)
+        data = len(decision.data or b"") + sum(len(value) for _, value in decision.reused)
         if batch and size + data > MAX_DECIDED_BYTES:
             yield batch
             batch, size = [], 0

@@ -78,7 +78,7 @@ class EngineTime:
         self._next_timers: Timers = (None, None)  # as of the last poll
         self.leads = False
 
-    def begin_term(self) -> None:
+    def start_term(self) -> None:
         """Resume time from where the previous leader left it."""
         meta = self._engine.state.meta
         self.leads, self._is_in_flight, self._next_timers = True, False, (None, None)

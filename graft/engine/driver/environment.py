@@ -25,7 +25,7 @@ MAX_RESULT_BYTES: Final = 0  # the default of `engine.max_result_size`: not set 
 
 
 @frozen
-class Offer:
+class Capacity:
     """The capacity, labels and address that a member registers.
 
     `slots` limits concurrent attempts by node kind. For `resources`, see `graft.plan.quantities`.

@@ -4,7 +4,7 @@
 checkpoints of the Raft driver or of a worker task.
 
 Every member applies every command and runs the attempts assigned to its incarnation. Only the leader evaluates
-expressions and fires timers, between `begin_term` and `end_term`.
+expressions and fires timers, between `start_term` and `end_term`.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.attempts import JobRunner
 from graft.engine.driver.blob_owners import BlobOwners
-from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
+from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
 from graft.engine.driver.large_decisions import LargeDecisions
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import (
-    BeginAttempt,
     DetachJob,
     Order,
     ProposeCommand,
     ReportReplaced,
+    RunAttempt,
     StopAttempt,
     SubmitCommand,
 )
@@ -76,7 +76,7 @@ class Watchers:
         """Wait until a run has new events."""
         await self._changed.setdefault(run, trio.Event()).wait()
 
-    async def wait_ended(self, run: int) -> None:
+    async def wait_finished(self, run: int) -> None:
         await self._ended.setdefault(run, trio.Event()).wait()
 
     def changed(self, run: int) -> None:
@@ -179,27 +179,32 @@ class Host:
     """
 
     def __init__(
-        self, site: MemberEnvironment, offer: Offer, *, max_result_bytes: int = MAX_RESULT_BYTES, strict: bool = False
+        self,
+        environment: MemberEnvironment,
+        capacity: Capacity,
+        *,
+        max_result_bytes: int = MAX_RESULT_BYTES,
+        strict: bool = False,
     ) -> None:
-        self.environment, self.observers = site, list[MemberObserver]()
+        self.environment, self.observers = environment, list[MemberObserver]()
         self.max_result_bytes, self.max_waiting_bytes = max_result_bytes, MAX_WAITING_BYTES
         self.driver = RaftDriver(
-            site.store,
+            environment.store,
             self,
-            site.founding,
-            site.clock,
-            site.entropy,
-            config=site.config,
-            transport=site.transport,
-            snapshots=site.snapshots,
+            environment.founding,
+            environment.clock,
+            environment.entropy,
+            config=environment.config,
+            transport=environment.transport,
+            snapshots=environment.snapshots,
         )
         self.driver.refuse_newer()
-        self.driver.instruments = site.instruments
+        self.driver.instruments = environment.instruments
         self.driver.object_with(self._check_admission)
         self.driver.on_state_written = self._apply_backpressure
         self.orchestrator = orchestrator = Orchestrator(
-            site,
-            offer,
+            environment,
+            capacity,
             self.driver.overlay,
             max_result_bytes=max_result_bytes,
             strict=strict,
@@ -215,7 +220,7 @@ class Host:
         self.attempts.may_batch = lambda: self.driver.version >= SucceedAttempts.since_version
         self.blob_owners = BlobOwners(self.view, lambda command: self.submitter.request(command), self.stamp)
         self.large_decisions = (
-            None if site.blobs is None else LargeDecisions(orchestrator, site.blobs, self.blob_owners)
+            None if environment.blobs is None else LargeDecisions(orchestrator, environment.blobs, self.blob_owners)
         )
         self.watchers = Watchers()
         self.submitter: Submitter = _LocalSubmitter(self)
@@ -226,7 +231,7 @@ class Host:
         self._worker: AttemptRunner | None = None
         self._slots: int | None = None  # the limit last sent to the worker
         self._result_size = 1  # size of the latest result
-        self._overflow = Overflow(None if site.log_directory is None else site.log_directory.parent)
+        self._overflow = Overflow(None if environment.log_directory is None else environment.log_directory.parent)
         self._idle = trio.Event()
         self._recorded = trio.Event()
         self._leader_wakeup = trio.Event()  # wakes `lead`
@@ -260,8 +265,8 @@ class Host:
         """True if this member is the leader and has applied all entries of earlier terms."""
         return self.orchestrator.time.leads
 
-    def begin_term(self) -> None:
-        self.orchestrator.begin_term()
+    def start_term(self) -> None:
+        self.orchestrator.start_term()
 
     def end_term(self) -> None:
         self.orchestrator.end_term()
@@ -340,12 +345,12 @@ class Host:
         return state.meta.rules < current.rules or bool(capacity(registered) != capacity(current))
 
     async def serve_standalone(self, worker: AttemptRunner, stopped_at: int | None = None) -> None:
-        """Start running attempts as a standalone member. For `stopped_at`, see `Orchestrator.begin_standalone`.
+        """Start running attempts as a standalone member. For `stopped_at`, see `Orchestrator.start_standalone`.
 
         Returns once the registration is applied, which settles the attempts of earlier incarnations as lost.
         """
         self._worker = worker
-        self._execute(self.orchestrator.begin_standalone(stopped_at))
+        self._execute(self.orchestrator.start_standalone(stopped_at))
         with trio.move_on_after(FENCE_SECONDS):
             for incarnation, origin in self.orchestrator.unconfirmed().items():
                 await self.confirm_stopped(incarnation, origin)
@@ -413,7 +418,7 @@ class Host:
         self._execute(self.orchestrator.dispatch(batch))
         if self.driver.leads and not self.driver.is_alone:
             for member in self._affected_members(batch):
-                self.driver.tell_commit(member)
+                self.driver.notify_commit(member)
         self._recorded.set()
         self._apply_backpressure()
         self._wake_leader()
@@ -443,7 +448,7 @@ class Host:
         if self.large_decisions is not None and self.orchestrator.decisions.has_large:
             self.large_decisions.wake()
 
-    def _begin_attempt(self, order: BeginAttempt) -> None:
+    def _run_attempt(self, order: RunAttempt) -> None:
         assert self._worker is not None, "no worker is attached"
         if order.assignment not in self._overflow:  # a snapshot repeats orders, even for spilled results
             self._worker.start(order.assignment, self._settled)
@@ -457,7 +462,7 @@ class Host:
         version = CLUSTER_VERSION if self.orchestrator.decisions.is_standalone else self.driver.version
         self.attempts.settled(assignment, outcome, version)
         if self.attempts.running or self.attempts.jobs:  # batch those that finish in one event loop iteration
-            self.driver.before_next_look(self._submit_outcomes)
+            self.driver.before_next_poll(self._submit_outcomes)
         else:
             self._submit_outcomes()
         if not self.attempts.running:
@@ -552,7 +557,7 @@ class _LocalSubmitter:
 
 
 _ORDER_HANDLERS: Final[dict[type, Callable[[Host, Any], None]]] = {
-    BeginAttempt: Host._begin_attempt,
+    RunAttempt: Host._run_attempt,
     StopAttempt: Host._stop_attempt,
     DetachJob: Host._detach_job,
     SubmitCommand: Host._submit,

@@ -38,7 +38,7 @@ class LeaderTasks:
                 await self._lead(term)
 
     async def _lead(self, term: int) -> None:
-        self._host.begin_term()
+        self._host.start_term()
         try:
             async with trio.open_nursery() as nursery:
                 for task in self._tasks:

@@ -50,7 +50,7 @@ class MemberObserver:
     def lease_renewed(self, until: float) -> None:
         """Handle a lease that lasts until the monotonic time `until`."""
 
-    def lease_ended(self, attempts: int) -> None:
+    def lease_lost(self, attempts: int) -> None:
         """Handle an expired lease, which stopped this many attempts."""
 
     def member_lost_data(self, member: str, text: str) -> None:

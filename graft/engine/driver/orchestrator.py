@@ -46,7 +46,7 @@ from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.attempts import Attempts
 from graft.engine.driver.decisions import Decisions
 from graft.engine.driver.engine_time import EngineTime
-from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
+from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
 from graft.engine.driver.orders import Order, ProposeCommand, ReportReplaced, SubmitCommand
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.scheduler import Scheduler
@@ -66,7 +66,7 @@ class LeaderAnnouncement:
         self._member, self._engine, self._time = member, engine, time
         self._is_sent = self._is_rejected = False
 
-    def begin_term(self) -> None:
+    def start_term(self) -> None:
         self._is_sent = self._is_rejected = False
 
     @property
@@ -97,8 +97,8 @@ class Orchestrator:
 
     def __init__(
         self,
-        site: MemberEnvironment,
-        offer: Offer,
+        environment: MemberEnvironment,
+        capacity: Capacity,
         overlay: Overlay,
         *,
         max_result_bytes: int = MAX_RESULT_BYTES,
@@ -106,23 +106,23 @@ class Orchestrator:
         directory: int = 0,
     ) -> None:
         self._origin_prefix = f"{directory}:"
-        self.origin = self._origin_prefix + site.process_tag
-        self.member, self.offer, self._store = site.member, offer, site.store
+        self.origin = self._origin_prefix + environment.process_tag
+        self.member, self.capacity, self._store = environment.member, capacity, environment.store
         self.host_failure = ""  # why this member cannot run steps
         self.engine = Engine(strict=strict)
-        self.view = StateView(site.store, overlay)
+        self.view = StateView(environment.store, overlay)
         self.values = Values(self.engine, self.view)
         self.paths = self.values.paths
-        self.time = EngineTime(self.engine, site.flow_clock)
-        self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=site.blobs is not None)
+        self.time = EngineTime(self.engine, environment.flow_clock)
+        self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=environment.blobs is not None)
         self.decider = decider = Decider(self.values, self.paths, self.limits)
-        self.decisions = Decisions(self.engine, decider, self.time, site.flow_clock)
-        self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, site.flow_clock)
+        self.decisions = Decisions(self.engine, decider, self.time, environment.flow_clock)
+        self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, environment.flow_clock)
         assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
-        self.attempts = Attempts(site, self.engine, assigner, self.time)
+        self.attempts = Attempts(environment, self.engine, assigner, self.time)
         self._announcement = LeaderAnnouncement(self.member, self.engine, self.time)
         self._loader = Loader(self.engine, self.view)
-        self._loader.load(site.store)
+        self._loader.load(environment.store)
 
     # Log events
 
@@ -158,12 +158,12 @@ class Orchestrator:
 
     # Leadership
 
-    def begin_term(self) -> None:
+    def start_term(self) -> None:
         """Start acting as the leader. All entries of earlier terms must have been applied."""
-        self.time.begin_term()
-        self.decisions.begin_term()
-        self.scheduler.begin_term()
-        self._announcement.begin_term()
+        self.time.start_term()
+        self.decisions.start_term()
+        self.scheduler.start_term()
+        self._announcement.start_term()
 
     def end_term(self) -> None:
         self.time.end_term()
@@ -192,25 +192,25 @@ class Orchestrator:
 
     def registration(self, version: int = CLUSTER_VERSION) -> RegisterMember:
         """Build this member's registration for a cluster of the given version."""
-        offer = self.offer
+        capacity = self.capacity
         return RegisterMember(
             self.member,
             self.attempts.incarnation,
             (("*", 0),)
             if self.host_failure and version < RegisterMember.field_versions["host_failure"]
-            else offer.slots,
-            offer.address,
-            tuple(sorted(offer.labels.items())),
-            offer.node_types,
-            offer.zone,
-            offer.version,
+            else capacity.slots,
+            capacity.address,
+            tuple(sorted(capacity.labels.items())),
+            capacity.node_types,
+            capacity.zone,
+            capacity.version,
             rules_for(version),
-            tuple(sorted(offer.resources.items())) if version >= RegisterMember.field_versions["resources"] else (),
+            tuple(sorted(capacity.resources.items())) if version >= RegisterMember.field_versions["resources"] else (),
             self.origin if version >= ConfirmStopped.since_version else "",
-            offer.executors if version >= ReportJobs.since_version else (),
-            offer.region if version >= RegisterMember.field_versions["region"] else "",
-            offer.hourly_cost if version >= RegisterMember.field_versions["region"] else 0,
-            offer.leader_region if version >= RegisterMember.field_versions["region"] else "",
+            capacity.executors if version >= ReportJobs.since_version else (),
+            capacity.region if version >= RegisterMember.field_versions["region"] else "",
+            capacity.hourly_cost if version >= RegisterMember.field_versions["region"] else 0,
+            capacity.leader_region if version >= RegisterMember.field_versions["region"] else "",
             self.host_failure if version >= RegisterMember.field_versions["host_failure"] else "",
             **self.time.stamp(),
         )
@@ -226,12 +226,12 @@ class Orchestrator:
             incarnation: origin for incarnation, origin in origins.items() if origin.startswith(self._origin_prefix)
         }
 
-    def begin_standalone(self, stopped_at: int | None) -> list[Order]:
+    def start_standalone(self, stopped_at: int | None) -> list[Order]:
         """Become the permanent leader of a single-member cluster.
 
         Unfinished runs other than hooks are paused as of `stopped_at` (Unix ms), when the previous process stopped.
         """
-        self.begin_term()
+        self.start_term()
         self.decisions.is_standalone = self.attempts.is_serving = True
         self.scheduler.is_enabled = False  # most standalone processes exit after one command
         orders = self.time.check_clock()

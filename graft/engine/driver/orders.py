@@ -14,7 +14,7 @@ from graft.ids import StepKey
 from graft.worker.assignment import Assignment
 
 
-class BeginAttempt(msgspec.Struct, frozen=True, eq=False):
+class RunAttempt(msgspec.Struct, frozen=True, eq=False):
     """Run an attempt and report its outcome to `Attempts.settled` exactly once."""
 
     assignment: Assignment
@@ -56,7 +56,7 @@ class ReportReplaced(msgspec.Struct, frozen=True):
 
 
 Order = (
-    BeginAttempt
+    RunAttempt
     | StopAttempt
     | DetachJob
     | SubmitCommand

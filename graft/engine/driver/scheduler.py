@@ -63,13 +63,13 @@ class Scheduler:
         self._next_poll = math.inf
         self.is_enabled = True
 
-    def begin_term(self) -> None:
+    def start_term(self) -> None:
         self._in_flight.clear()
         self._is_new_term = self._is_changed = True
 
     def enable(self) -> None:
         self.is_enabled = True
-        self.begin_term()
+        self.start_term()
 
     def applied(self, command: Command) -> None:
         self._is_changed |= isinstance(command, _CHANGES)
@@ -128,16 +128,16 @@ class Scheduler:
         firing = next_due(_decode_rule(schedule.rule), schedule.last_time, now)
         if firing is None:
             return None
-        if not firing.is_missed and is_full(self._engine.state, schedule, waits=firing.waits):
+        if not firing.is_missed and is_full(self._engine.state, schedule, is_backfill=firing.is_backfill):
             self._poll_within(RETRY_SECONDS)
             return None
         return self._command(schedule, firing)
 
     def _command(self, schedule: Schedule, firing: Due) -> FireSchedule:
-        options: dict[str, Any] = {"missed": firing.missed, "waits": firing.waits, **self._time.stamp()}
+        options: dict[str, Any] = {"missed": firing.missed, "waits": firing.is_backfill, **self._time.stamp()}
         args = (schedule.name, firing.scheduled_at, schedule.plan)
         if firing.is_missed:
-            return FireSchedule(*args, why=MISSED, **options)
+            return FireSchedule(*args, reason=MISSED, **options)
         graph = self._view.plan(schedule.plan)
         assert graph is not None, "the plan of a schedule is never dropped"
         run_id = scheduled_run_id(schedule.name, firing.scheduled_at)
@@ -146,7 +146,7 @@ class Scheduler:
             key = concurrency_key(graph.plan, run_id, params, firing.scheduled_at)
             encrypted = msgspec.json.encode(self._values.encrypt_params(run_id, graph.plan.root, params))
         except GraftError as error:
-            return FireSchedule(*args, why=f"not started: {error.message}"[:MAX_REASON_LENGTH], **options)
+            return FireSchedule(*args, reason=f"not started: {error.message}"[:MAX_REASON_LENGTH], **options)
         return FireSchedule(*args, run_id, encrypted, key, **options)
 
 

@@ -184,7 +184,7 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
     to = command.signal or _address(command.scope, command.ordinal)
     payload = b"null" if command.value is None else command.value
     number = digest(command.id.encode())
-    answer = BufferedAnswer(to, number, 0 if command.value is None else digest(payload), command.why)
+    answer = BufferedAnswer(to, number, 0 if command.value is None else digest(payload), command.note)
     step = waiting_step(s, command)
     if step is None:
         rejection = _check_bufferable(s, run, command)

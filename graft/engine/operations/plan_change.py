@@ -21,8 +21,8 @@ from graft.statuses import PLACEABLE
 class ChangedNodes:
     """The nodes that an `UpgradeRun` changes. Dynamically added nodes have their own plans and never change."""
 
-    def __init__(self, again: Iterable[tuple[int, int]] = (), inside: Iterable[tuple[int, int]] = ()) -> None:
-        self._again, self._inside = _by_block(again), _by_block(inside)
+    def __init__(self, rerun: Iterable[tuple[int, int]] = (), inside: Iterable[tuple[int, int]] = ()) -> None:
+        self._again, self._inside = _by_block(rerun), _by_block(inside)
 
     def changed_in(self, scope: Scope) -> set[int]:
         """Return the new or changed ordinals of a scope that uses the new plan."""

@@ -39,14 +39,14 @@ def retry(s: State, command: RetryRun) -> str | None:
         return conflict
     from_step = None if command.ordinal == NONE else (command.scope, command.ordinal)
     undo.save_inputs(s, run.no, command.undo_inputs)
-    next_generation(s, run, command.why or REOPENED, from_step)
+    next_generation(s, run, command.note or REOPENED, from_step)
     return None
 
 
 def _retry_parked(s: State, run: Run, command: RetryRun) -> str | None:
     parked = [step for step in s.steps_of_run(run.no) if s.is_parked(step) and _is_named(step, command)]
     for step in parked:
-        steps.renew(s, step, command.why or REOPENED)
+        steps.renew(s, step, command.note or REOPENED)
     return None if parked else "no step of the run waits for a retry"
 
 
@@ -72,16 +72,16 @@ def next_generation(
         s.keys.hold(key, run_owner(run.no))
     answers.drop_early(s, run, lambda answer: answers.addressee(answer) is not None)
     undone = undo.delete_undo_scopes(s, s.scopes_of_run(run.no), s.steps_of_run(run.no))
-    again = RerunSet(undone, s.steps_of_run(run.no), change)
-    for no, ordinals in list(again.undone.items()):
-        again.open_ancestors(s, s.scopes[run.no, no])
+    rerun = RerunSet(undone, s.steps_of_run(run.no), change)
+    for no, ordinals in list(rerun.undone.items()):
+        rerun.open_ancestors(s, s.scopes[run.no, no])
         for ordinal in sorted(ordinals):
             if s.steps[run.no, no, ordinal].earlier:
-                reset_step(s, s.steps[run.no, no, ordinal], again)
+                reset_step(s, s.steps[run.no, no, ordinal], rerun)
     if from_step is not None:
-        again.forced.setdefault(from_step[0], set()).add(from_step[1])
-        again.open_ancestors(s, s.scopes[run.no, from_step[0]])
-    _reopen(s, s.scopes[run.no, 0], again)
+        rerun.forced.setdefault(from_step[0], set()).add(from_step[1])
+        rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
+    _reopen(s, s.scopes[run.no, 0], rerun)
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
 
@@ -130,8 +130,8 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     children = {step.ordinal: step for step in rerun.steps_in(scope) if not step.earlier}
     for ordinal in sorted(incompatible_ordinals(scope, old_graph, s.graph_of(scope)) & children.keys()):
         reset_step(s, children.pop(ordinal), rerun, is_undone=True)
-    again, partial = _select_reruns(s, scope, children, rerun)
-    for ordinal in sorted(again & children.keys()):
+    restarted, partial = _select_reruns(s, scope, children, rerun)
+    for ordinal in sorted(restarted & children.keys()):
         reset_step(s, children.pop(ordinal), rerun)
     for ordinal in sorted(partial):
         step = children[ordinal]
@@ -144,7 +144,7 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     if scope.kind == "map":
         _resume_map(s, scope, children)
     elif scope.kind == "loop":
-        loops.resume(s, scope, len(children), partial, is_decided=gave_up or bool(again))
+        loops.resume(s, scope, len(children), partial, is_decided=gave_up or bool(restarted))
     else:
         _resume_body(s, scope, children, partial)
     for ordinal in sorted(partial):
@@ -188,9 +188,9 @@ def _select_reruns(s: State, scope: Scope, children: dict[int, Step], rerun: Rer
         return (unfinished | forced) - partial, partial
     if scope.kind == "loop":
         return loops.iterations_to_rerun(children, (unfinished | forced) - partial, partial)
-    again = (unfinished | forced | finals) - partial
-    again |= graph.descendants(again | partial)
-    return again, partial - again
+    restarted = (unfinished | forced | finals) - partial
+    restarted |= graph.descendants(restarted | partial)
+    return restarted, partial - restarted
 
 
 def _can_reopen(s: State, step: Step, rerun: RerunSet) -> bool:

@@ -25,7 +25,7 @@ from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope,
 from graft.engine.scheduler import admission
 from graft.engine.state import State
 from graft.ids import StepKey
-from graft.statuses import FINAL, PERSON, UPGRADED
+from graft.statuses import FINAL, MANUAL, UPGRADED
 
 MAX_PLANS: Final = 100  # previous plans per run
 IS_ENDING: Final = "the run is ending: it can be moved when it has ended"
@@ -36,7 +36,7 @@ ORDINALS_CHANGED: Final = "the plan was made for a run that had another one"
 
 def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     """Upgrade a run, or return a rejection reason. The plan stays unchanged if attempts must stop first."""
-    analysis = _UpgradeAnalysis(s, run, s.plans[command.plan], ChangedNodes(command.again, command.inside))
+    analysis = _UpgradeAnalysis(s, run, s.plans[command.plan], ChangedNodes(command.rerun, command.inside))
     if rejection := _check_plan(s, run, analysis.graph) or analysis.check_compatibility():
         return rejection
     if run.status in FINAL:
@@ -44,13 +44,13 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
             return conflict
         answers.drop_early(s, run, analysis.invalidates)
         _install_plan(s, run, command)
-        reopen.next_generation(s, run, command.why, change=analysis.change)
+        reopen.next_generation(s, run, command.note, change=analysis.change)
         return None
     if run.status != "queued":
         return _upgrade_live(s, run, command, analysis)
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
-    _start_generation(s, run, command.why)
+    _start_generation(s, run, command.note)
     switch_plan(s, s.scopes[run.no, 0])
     _record_pause(s, run)
     return None
@@ -80,12 +80,12 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
                 return f"{s.node_of(step).name} begins anew by the new plan, and is being undone: wait for that"
     if (name := analysis.find_partial_subflow(below)) is not None:
         return f"{name} begins anew by the new plan, and only as a whole can it be undone: wait until it has ended"
-    pause = f"to be {command.why}"
+    pause = f"to be {command.note}"
     if attempts := [step for step in analysis.with_steps_in(below) if step.member]:
         for step in attempts:
-            steps.interrupt(s, step, command.why)
+            steps.interrupt(s, step, command.note)
         if not run.paused:
-            pausing.pause(s, run, PERSON, PERSON, note=pause)
+            pausing.pause(s, run, MANUAL, MANUAL, note=pause)
         return None
     undecided = [step for step in s.steps_of_run(run.no) if step.status == "ready"]
     concluding = [scope for scope in s.scopes_of_run(run.no) if scope.status == "concluding"]
@@ -93,7 +93,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     waits = [(step, s.node_of(step).timeout_ms) for step in s.steps_of_run(run.no) if step.awaits_answer]
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
-    _start_generation(s, run, command.why)
+    _start_generation(s, run, command.note)
     for live, limit in zip(live_scopes, limits, strict=True):
         _switch_scope(s, analysis, live, below, limit)
     answers.carry_over_approvals(s, run)
@@ -102,7 +102,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
             answers.renew_timeout(s, step, limit)
     if below:
         shared_state.rebuild(s, run)
-    if run.paused == PERSON and run.pause_note == pause:
+    if run.paused == MANUAL and run.pause_note == pause:
         pausing.unpause(s, run)
     elif run.paused:
         _record_pause(s, run)
@@ -312,14 +312,14 @@ class _UpgradeAnalysis:
         old, new = self._s.graph_of(scope), self.graph.blocks[block]
         children = [step for step in self._steps.get(scope.no, ()) if not step.earlier and step.ordinal != UNDO]
         lost = incompatible_ordinals(scope, old, new)
-        again = self.change.changed_in_block(block) | {i for i in lost if new.nodes[i].name in new.ordinals}
-        again |= {step.ordinal for step in children if self._changed_after_finishing(block, step)}
-        again |= {step.ordinal for step in children if step.status not in FINAL and not step.member} & _newly_blocked(
+        rerun = self.change.changed_in_block(block) | {i for i in lost if new.nodes[i].name in new.ordinals}
+        rerun |= {step.ordinal for step in children if self._changed_after_finishing(block, step)}
+        rerun |= {step.ordinal for step in children if step.status not in FINAL and not step.member} & _newly_blocked(
             old, new, children
         )
-        again |= new.descendants(again)
+        rerun |= new.descendants(rerun)
         return [
-            step for step in children if step.ordinal in lost or (step.ordinal in again and step.status != "pending")
+            step for step in children if step.ordinal in lost or (step.ordinal in rerun and step.status != "pending")
         ]
 
     def _changed_after_finishing(self, block: int, step: Step) -> bool:

@@ -45,12 +45,12 @@ def deploy(s: State, command: DeployFlow) -> int | str:
     s.edit(deployment)
     content = command.plan, command.base, command.source, command.schedules, command.triggers, command.retention
     number = deployment.versions[-1].number + 1 if deployment.versions else 1
-    version = DeployedVersion(*content, number, deployment.number, s.meta.clock, command.why)
+    version = DeployedVersion(*content, number, deployment.number, s.meta.clock, command.note)
     if version == deployment.version(deployment.number):
         version = deployment.current
     else:
         _append(s, deployment, version)
-    _activate(s, deployment, version, command.why)
+    _activate(s, deployment, version, command.note)
     return version.number
 
 
@@ -70,7 +70,7 @@ def activate(s: State, command: ActivateVersion) -> str | None:
     version = deployment.version(command.number)
     if version is None:
         return UNKNOWN_VERSION
-    _activate(s, deployment, version, command.why)
+    _activate(s, deployment, version, command.note)
     return None
 
 

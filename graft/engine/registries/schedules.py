@@ -118,18 +118,18 @@ def pause(s: State, command: PauseSchedule) -> str | None:
     s.edit(schedule)
     if schedule.paused and not command.paused:
         schedule.last_time = max(schedule.last_time, s.meta.clock)
-    schedule.paused = (command.why or "by a person") if command.paused else ""
+    schedule.paused = (command.note or "by a person") if command.paused else ""
     return None
 
 
-def overlap_of(schedule: Schedule, *, waits: bool) -> Concurrency:
-    return QUEUE if waits else OVERLAPS[schedule.overlap]
+def overlap_of(schedule: Schedule, *, is_backfill: bool) -> Concurrency:
+    return QUEUE if is_backfill else OVERLAPS[schedule.overlap]
 
 
-def is_full(s: State, schedule: Schedule, *, waits: bool) -> bool:
+def is_full(s: State, schedule: Schedule, *, is_backfill: bool) -> bool:
     """Return whether the schedule's queue is full, in which case the leader retries later."""
     waiting = len(s.keys.queue.waiting(schedule_key(schedule.name)))
-    return overlap_of(schedule, waits=waits) == QUEUE and waiting >= MAX_WAITING
+    return overlap_of(schedule, is_backfill=is_backfill) == QUEUE and waiting >= MAX_WAITING
 
 
 def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]) -> str | None:
@@ -139,20 +139,20 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
         return UNKNOWN_SCHEDULE
     if schedule.paused:
         return PAUSED
-    if command.moment <= schedule.last_time:
+    if command.scheduled_time <= schedule.last_time:
         return ALREADY_FIRED
     if command.plan != schedule.plan:
         return CHANGED
-    run_id, reason = command.run_id, command.why
+    run_id, reason = command.run_id, command.reason
     if run_id:
-        if is_full(s, schedule, waits=command.waits):
+        if is_full(s, schedule, is_backfill=command.is_backfill):
             return FULL
         reason = _start(s, schedule, command, start) or ""
         if reason == EXISTS:  # a user already started the run for this time
             reason = ""
     s.edit(schedule)
-    schedule.last_time = command.moment
-    past = ScheduleFiring(command.moment, "" if reason else run_id, reason, command.missed)
+    schedule.last_time = command.scheduled_time
+    past = ScheduleFiring(command.scheduled_time, "" if reason else run_id, reason, command.missed)
     schedule.past = (*schedule.past, past)[-MAX_PAST:]
     return None
 
@@ -160,7 +160,7 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
 def _start(
     s: State, schedule: Schedule, command: FireSchedule, start: Callable[[StartRun, Concurrency], str | None]
 ) -> str | None:
-    policy = overlap_of(schedule, waits=command.waits)
+    policy = overlap_of(schedule, is_backfill=command.is_backfill)
     if concurrency.check_key(s, schedule_key(schedule.name), policy) not in (PROCEED, WAIT):
         return SKIPPED
     run = StartRun(
@@ -170,6 +170,6 @@ def _start(
         schedule.base,
         key=command.key,
         schedule=schedule.name,
-        moment=command.moment,
+        scheduled_time=command.scheduled_time,
     )
     return start(run, policy)

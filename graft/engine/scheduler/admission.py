@@ -55,7 +55,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         if policy is not None:
             s.keys.hold(run.concurrency_key, run_owner(run.no))
         scope = scopes.create_root(s, run, command.params)
-        scopes.start_root(s, scope, dict(command.given), frozenset(command.excluded))
+        scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded))
         return
     scopes.create_root(s, run, command.params)
     _enqueue(s, run, policy)
@@ -92,7 +92,7 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
     verdict = concurrency.check_key(s, _key(name, command.key), policy)
-    if verdict == WAIT and (command.given or command.excluded):
+    if verdict == WAIT and (command.reused or command.excluded):
         holders = concurrency.describe_holders(s, _key(name, command.key))
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict

@@ -14,7 +14,7 @@ import msgspec
 from graft.plan.spilled import MARK, load
 from graft.platform.files import check_regular
 from graft.platform.privileges import missing_capabilities
-from graft.storage.blobs import PIECE, BlobDirectory
+from graft.storage.blobs import BLOB_CHUNK_BYTES, BlobDirectory
 from graft.storage.blobs.payloads import BlobPayloads
 
 _DIRECTORY_FLAGS: Final = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
@@ -82,7 +82,7 @@ def open_file(path: str, *, append: bool = False) -> Iterator[BinaryIO]:
 
 
 def chunks_of(file: BinaryIO) -> Iterator[bytes]:
-    return iter(lambda: file.read(PIECE), b"")
+    return iter(lambda: file.read(BLOB_CHUNK_BYTES), b"")
 
 
 def relocate(data: bytes, moves: Mapping[bytes, bytes], blobs: BlobDirectory | None = None) -> bytes:

@@ -68,30 +68,30 @@ class Mirror:
 
     def update(self, manifest: Manifest, download: Callable[[str, Path], None]) -> None:
         """Make the copy equal to `manifest`. `changes` must have been called since the last step."""
-        wanted = _with_parents(manifest)
-        if wanted == self.entries:
+        desired = _with_parents(manifest)
+        if desired == self.entries:
             return
         for path, entry in sorted(self.entries.items(), reverse=True):
-            if path not in wanted or (wanted[path].sha256, wanted[path].target) != (entry.sha256, entry.target):
+            if path not in desired or (desired[path].sha256, desired[path].target) != (entry.sha256, entry.target):
                 with suppress(FileNotFoundError):
                     shutil.rmtree(self.root + path) if entry == DIRECTORY else os.unlink(self.root + path)
                 del self.entries[path]
-        stale = sorted(path for path, entry in wanted.items() if self.entries.get(path) != entry)
+        stale = sorted(path for path, entry in desired.items() if self.entries.get(path) != entry)
         for path in stale:
             if path not in self.entries:
-                self._create(Path(self.root + path), wanted[path], wanted, download)
-        self.entries = wanted
+                self._create(Path(self.root + path), desired[path], desired, download)
+        self.entries = desired
         # The worker tells the run's files from leftovers by their ctime.
-        if old := [path for path in stale if wanted[path].is_old]:
-            self.since_ns, stale = self._stamp(old) + 1, list(wanted)
-        self._stamp(path for path in stale if not wanted[path].is_old)
+        if old := [path for path in stale if desired[path].is_old]:
+            self.since_ns, stale = self._stamp(old) + 1, list(desired)
+        self._stamp(path for path in stale if not desired[path].is_old)
 
-    def _create(self, copy: Path, entry: Entry, wanted: Manifest, download: Callable[[str, Path], None]) -> None:
+    def _create(self, copy: Path, entry: Entry, desired: Manifest, download: Callable[[str, Path], None]) -> None:
         if entry.kind == "directory":
             copy.mkdir(parents=True, exist_ok=True)
         elif entry.kind == "link":
             target = os.fsdecode(entry.target)
-            copy.symlink_to(self.root + target if target in wanted else target)
+            copy.symlink_to(self.root + target if target in desired else target)
         else:
             download(entry.sha256, copy)
 

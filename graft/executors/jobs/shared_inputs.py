@@ -21,7 +21,7 @@ from graft.executors.jobs.paths import chunks_of
 from graft.executors.jobs.records import Request, decode, decode_manifest, input_name, inputs_directory
 from graft.executors.layout import request_name
 from graft.plan.artifacts import named_hashes
-from graft.storage.blobs import PIECE
+from graft.storage.blobs import BLOB_CHUNK_BYTES
 
 
 class SharedInputs:
@@ -52,8 +52,8 @@ class SharedInputs:
 
     def add(self, file: BinaryIO) -> str:
         """Upload a file if necessary, and return its hash. It is read only once, because it may be changing."""
-        head = file.read(PIECE)
-        if len(head) < PIECE:
+        head = file.read(BLOB_CHUNK_BYTES)
+        if len(head) < BLOB_CHUNK_BYTES:
             return self.put(hashlib.sha256(head).hexdigest(), head)
         digest = hashlib.sha256()
         with tempfile.NamedTemporaryFile(prefix="graft-") as copy:

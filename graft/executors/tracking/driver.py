@@ -84,7 +84,7 @@ class Ledger:
     async def remove(self, request: Remove) -> None:
         """Remove jobs. Requests go first, so that a late runner that finds no claim has nothing to run."""
         store, owner, keys = self.store, self.owner, set(request.keys)
-        retained = [claim_name(owner, key) for key in request.kept_claims]
+        retained = [claim_name(owner, key) for key in request.retained_claims]
         for name in retained:
             await self.call(store.claim, name, b"removed")
         await self.call(store.remove, [request_name(owner, key) for key in request.keys])

@@ -152,7 +152,9 @@ class Lease:
             self._runtime.read_index(partial(self._confirmed_locally, sent, incarnation), patient=self.holds)
         else:
             self._timeout.start(self._times.period)
-            self._request_number = self._rpc.ask(leader, RENEWAL, _encode(incarnation), partial(self._replied, sent))
+            self._request_number = self._rpc.request(
+                leader, RENEWAL, _encode(incarnation), partial(self._replied, sent)
+            )
 
     def _replied(self, sent: float, reply: RpcReply) -> None:
         self._timeout.cancel()
@@ -209,7 +211,7 @@ class Lease:
         elif self.holds:
             self.holds = False
             for observer in self._host.observers:
-                observer.lease_ended(self._host.attempts.running)
+                observer.lease_lost(self._host.attempts.running)
             self._host.lose_attempts()
 
 

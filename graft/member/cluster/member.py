@@ -15,7 +15,7 @@ from attrs import evolve
 from graft import raft
 from graft.api.starts import Start
 from graft.engine.commands import DrainMember, ForgetMember, MemberDown, SetClusterConfig, needed_version
-from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer
+from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
 from graft.engine.driver.host import AttemptRunner, Host
 from graft.engine.driver.leader_tasks import LeaderTasks
 from graft.engine.driver.observer import MemberObserver
@@ -57,7 +57,7 @@ class ClusterRuns(Runs):
     @property
     def labels(self) -> Mapping[str, str]:
         """The labels of this member, which `runs_on` selects by."""
-        return self.offer.labels
+        return self.capacity.labels
 
     def map_total(self, run_id: str, path: str) -> int | None:
         """Return the number of items of a map, or None if it is not known yet or the step is not a map."""
@@ -122,7 +122,7 @@ class ClusterMember:
     def __init__(
         self,
         environment: MemberEnvironment,
-        capacity: Offer,
+        capacity: Capacity,
         *,
         times: LeaseTimes | None = None,
         limits: ClusterConfig | None = None,
@@ -240,9 +240,9 @@ class ClusterMember:
         """Return whether a member is in the local view of the configuration."""
         return self.configuration.find(member) is not None
 
-    async def set_capacity(self, capacity: Offer) -> None:
+    async def set_capacity(self, capacity: Capacity) -> None:
         """Register a new capacity. If that fails, the lease retries it later."""
-        self.host.orchestrator.offer = capacity
+        self.host.orchestrator.capacity = capacity
         with suppress(Rejected):
             await self.submitter.request(self.host.registration())
 

@@ -119,9 +119,9 @@ class RegionSurvey:
 
 def region_warnings(host: Host) -> Iterator[str]:
     """Yield a warning for each region setting that has no effect."""
-    offer, configuration, members = host.orchestrator.offer, host.driver.configuration, host.engine.state.members
+    capacity, configuration, members = host.orchestrator.capacity, host.driver.configuration, host.engine.state.members
     if host.driver.version < RegisterMember.field_versions["region"] and (
-        offer.region or offer.hourly_cost or offer.leader_region
+        capacity.region or capacity.hourly_cost or capacity.leader_region
     ):
         yield (
             f"regions and hourly costs are ignored before cluster version {RegisterMember.field_versions['region']}: "

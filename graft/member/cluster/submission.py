@@ -214,7 +214,7 @@ class SubmissionQueue:
             self._in_flight.append(batch)
             self._schedule_timeout_check()
             body = _encode([item.data for item in items])
-            batch.request_number = self._rpc.ask(leader, KIND, body, partial(self._replied, batch))
+            batch.request_number = self._rpc.request(leader, KIND, body, partial(self._replied, batch))
         return True
 
     def _replied(self, batch: _Batch, reply: RpcReply) -> None:
@@ -284,7 +284,7 @@ class SubmissionQueue:
             receipts[position] = _make_receipt(result)
             if len(receipts) == len(commands):
                 self._rpc.reply(request, _encode([receipts[i] for i in range(len(commands))]))
-                self._driver.tell_commit(request.source)  # it must apply the commands before it can respond
+                self._driver.notify_commit(request.source)  # it must apply the commands before it can respond
 
         for position, command in enumerate(commands):
             done = partial(record, position)

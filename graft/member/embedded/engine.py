@@ -15,7 +15,7 @@ from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import MAX_RESULT_BYTES, MemberEnvironment, Offer, machine_capacity
+from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment, machine_capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.leader_tasks import run_forever
 from graft.engine.driver.observer import MemberObserver
@@ -47,7 +47,7 @@ from graft.service.maintenance.sweeper import Sweeper
 from graft.service.queries.history import FILES, LOGS
 from graft.service.runs import Runs
 from graft.service.triggers.watcher import POLLED_KINDS, TriggerWatcher
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 from graft.storage import LOCK, MemoryStore, keep_alive, last_alive, open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.space import check_disk
@@ -102,7 +102,7 @@ class Embedded(Runs):
 
     def _is_active(self, run: Run) -> bool:
         if run.paused:
-            return run.paused == PERSON and run.paused_at > self._started_at
+            return run.paused == MANUAL and run.paused_at > self._started_at
         return not self._only_waits(run.no) or self._summary(run).waiting is None
 
 
@@ -182,12 +182,12 @@ async def _open_engine(
         member = LOCAL_MEMBER if store.hard_state() is None else sole_member(store).id  # `graft serve` may name it
         logs = None if directory is None else directory / LOGS
         blobs = None if directory is None else BlobDirectory(directory / FILES)
-        site = MemberEnvironment(
+        environment = MemberEnvironment(
             Founding(member), store, SystemClock(), SystemEntropy(), log_directory=logs, blobs=blobs
         )
-        host = Host(site, Offer(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
+        host = Host(environment, Capacity(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
         host.observers.append(_Observer(notify, log_audit_record if ephemeral else file_audit_sink(data / AUDIT_FILE)))
-        host.values.sealer = (
+        host.values.cipher = (
             SecretCipher.ephemeral() if ephemeral else SecretCipher(file=data / KEY_FILE, create_key=True)
         )
         space, sweeper, collector = SpaceMonitor(host), Sweeper(host), FileCollector(host)

@@ -42,7 +42,7 @@ class SingleMember:
 
     async def members(self, *, stale: bool = False) -> tuple[MemberView, ...]:
         host = self._host
-        capacity = host.orchestrator.offer
+        capacity = host.orchestrator.capacity
         status = host.driver.status()
         return (
             MemberView(

@@ -261,7 +261,7 @@ def describe_wait(member: ClusterMember) -> str:
     if leader is not None:
         return f"waiting for the leader, {leader}"
     if not members:
-        address = member.host.orchestrator.offer.address
+        address = member.host.orchestrator.capacity.address
         return f"waiting for the leader, which must reach this member at {address} (`transport.advertise_address`)"
     if member.id not in members:
         return (

@@ -18,7 +18,7 @@ from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
 from graft.config.rate_limits import parse_limit
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import Offer, machine_capacity
+from graft.engine.driver.environment import Capacity, machine_capacity
 from graft.engine.records import ClusterConfig
 from graft.engine.scheduler.type_limits import type_pools
 from graft.errors import UsageError
@@ -123,9 +123,9 @@ def run_retention(settings: Settings) -> RunRetention:
     return RunRetention(settings.storage.retain_runs, round(settings.storage.retain_runs_for * 1000))
 
 
-def member_capacity(settings: Settings, address: str) -> Offer:
+def member_capacity(settings: Settings, address: str) -> Capacity:
     resources = settings.resources
-    offer = Offer(
+    capacity = Capacity(
         (("*", 0),),
         address,
         dict(resources.labels),
@@ -136,9 +136,9 @@ def member_capacity(settings: Settings, address: str) -> Offer:
         leader_region=settings.engine.leader_region,
     )
     if not resources.may_run_steps:
-        return offer
+        return capacity
     machine = machine_capacity(resources.cpu, resources.memory) | dict(resources.devices)
-    return evolve(offer, slots=resources.kinds(), resources=machine, executors=tuple(sorted(settings.executors)))
+    return evolve(capacity, slots=resources.kinds(), resources=machine, executors=tuple(sorted(settings.executors)))
 
 
 def worker_settings(settings: Settings, directory: Path) -> WorkerSettings:

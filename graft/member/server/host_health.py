@@ -44,7 +44,7 @@ async def watch_hosts(member: ClusterMember, worker: HostedWorker, settings: Set
     orchestrator = member.host.orchestrator
     while True:
         await trio.sleep(POLL_SECONDS)
-        failure = "" if ("*", 0) in orchestrator.offer.slots else worker.failure
+        failure = "" if ("*", 0) in orchestrator.capacity.slots else worker.failure
         if bool(failure) == bool(orchestrator.host_failure):
             continue
         if failure:

@@ -131,7 +131,7 @@ class MemberProcess:
 
     def _has_region(self) -> bool:
         """Return whether a region is set. Once the member runs, a reload can change that."""
-        return bool((self.settings.resources if self.member is None else self.member.host.orchestrator.offer).region)
+        return bool((self.settings.resources if self.member is None else self.member.host.orchestrator.capacity).region)
 
     def _lineage(self) -> Lineage:
         return Lineage(self.identity.cluster, self.identity.superseded)

@@ -207,7 +207,7 @@ def _open_endpoints(parts: _Components) -> AbstractAsyncContextManager[None]:
 
 @asynccontextmanager
 async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
-    serving, settings, tell = parts.serving, parts.serving.settings, parts.serving.log
+    serving, settings, log_sink = parts.serving, parts.serving.settings, parts.serving.log
     known = KnownCluster(parts.hub)
     prober = _make_prober(parts, known)
     serving.dispatch.handlers["Cluster"] = {"Probe": prober.handle_probe}
@@ -236,7 +236,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         collector = FileCollector(member.host, member.runs.fresh)
         shared = None
         if parts.objects is not None:
-            shared = SharedFiles(collector, parts.objects, serving.identity.cluster, tell)
+            shared = SharedFiles(collector, parts.objects, serving.identity.cluster, log_sink)
         files = serving.files = FileExchange(member.host, member.rpc, copy, shared)
         serving.archiver = LogArchiver(member.host, files.replicate)
         serving.standbys = Standbys(member, None if shared else files.fetch, serving.archiver.flush)
@@ -250,10 +250,10 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         assert environments is not None, "a server binds runs to environments"
         web_host = _install_handlers(parts, member, prober, files, collector, environments, nursery)
         async with trio.open_nursery() as starting:
-            starting.start_soon(log_waiting, member, prober.foreign_members, tell)
+            starting.start_soon(log_waiting, member, prober.foreign_members, log_sink)
             await nursery.start(member.run, pipeline)
             starting.cancel_scope.cancel()
-        nursery.start_soon(watch_hosts, member, worker, settings, tell)  # noqa: ASYNC113
+        nursery.start_soon(watch_hosts, member, worker, settings, log_sink)  # noqa: ASYNC113
         nursery.start_soon(files.run)  # noqa: ASYNC113 - no need to wait for start-up
         nursery.start_soon(collector.run)  # noqa: ASYNC113
         nursery.start_soon(serving.standbys.run)  # noqa: ASYNC113
@@ -262,10 +262,10 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             await member.wait_bootstrapped()
         serving.has_joined = True
         serving.health.set(True)
-        tell(INFO, f"scheduled and remote runs use {CONFIGURED_ENVIRONMENT}")
-        tell(INFO, f"{member.id} joined the cluster {serving.identity.cluster}")
+        log_sink(INFO, f"scheduled and remote runs use {CONFIGURED_ENVIRONMENT}")
+        log_sink(INFO, f"{member.id} joined the cluster {serving.identity.cluster}")
         try:
-            nursery.start_soon(log_changes, member, tell)
+            nursery.start_soon(log_changes, member, log_sink)
             async with _open_http(parts, member, web_host):
                 yield
         finally:
@@ -335,7 +335,7 @@ def _prepare_hosts(parts: _Components, settings: Settings) -> HostSettings:
 def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
     serving, settings = parts.serving, parts.serving.settings
     identity = serving.identity
-    site = MemberEnvironment(
+    environment = MemberEnvironment(
         Founding(identity.member, identity.founders, identity.incarnation),
         parts.store,
         SystemClock(),
@@ -347,12 +347,12 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         BlobDirectory(parts.directory / FILES),
     )
     member = ClusterMember(
-        site,
+        environment,
         member_capacity(settings, serving.address),
         times=lease_times(settings),
         limits=cluster_limits(settings),
         pools=cluster_pools(settings),
-        observer=_Observer(parts, worker, site.clock),
+        observer=_Observer(parts, worker, environment.clock),
         max_result_bytes=settings.engine.max_result_size,
     )
     member.host.max_waiting_bytes = settings.engine.result_buffer
@@ -366,7 +366,7 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         if namespace.max_active_runs or namespace.max_stored_bytes
     }
     member.indexer.directory = parts.directory
-    member.host.values.sealer = SecretCipher(settings.security.secrets_key.reveal(), parts.directory / KEY_FILE)
+    member.host.values.cipher = SecretCipher(settings.security.secrets_key.reveal(), parts.directory / KEY_FILE)
     return member
 
 
@@ -391,7 +391,7 @@ class _Observer(MemberObserver):
     def lease_renewed(self, until: float) -> None:
         self._worker.lease(boottime() + until - self._clock.monotonic())
 
-    def lease_ended(self, attempts: int) -> None:
+    def lease_lost(self, attempts: int) -> None:
         self._parts.serving.log_lease_expiry(attempts)
 
     def member_lost_data(self, member: str, text: str) -> None:

@@ -17,7 +17,7 @@ from attrs import evolve, frozen
 
 from graft import raft
 from graft.engine.commands import CLUSTER_VERSION, ForceFailover
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.errors import Rejected, UsageError
 from graft.interfaces import Store
@@ -96,7 +96,7 @@ def require_identity(directory: Path) -> DirectoryIdentity:
 
 
 def make_host(directory: Path, identity: DirectoryIdentity, store: Store) -> Host:
-    site = MemberEnvironment(
+    environment = MemberEnvironment(
         Founding(identity.member, ()),
         store,
         SystemClock(),
@@ -105,7 +105,7 @@ def make_host(directory: Path, identity: DirectoryIdentity, store: Store) -> Hos
         config=raft.Config(id=identity.member, max_version=CLUSTER_VERSION),
         blobs=BlobDirectory(directory / FILES),
     )
-    return Host(site, Offer(()))
+    return Host(environment, Capacity(()))
 
 
 def _other_members(directory: Path, identity: DirectoryIdentity, host: Host) -> tuple[str, ...]:
@@ -201,7 +201,7 @@ async def become_sole_member(host: Host, others: Collection[str], *, should_prot
                 if driver.version < ForceFailover.since_version:
                     await remove_others()
                     await driver.raise_version(ForceFailover.since_version)
-                host.orchestrator.time.begin_term()
+                host.orchestrator.time.start_term()
                 await host.propose(ForceFailover(**host.stamp()))
             await remove_others()
             nursery.cancel_scope.cancel()

@@ -32,7 +32,7 @@ from graft.engine.state import State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import GraftError, StoreCorrupt, UsageError
 from graft.ids import LOCAL_MEMBER
-from graft.interfaces import Change, Store, Switch, Turn
+from graft.interfaces import Change, Store, Switch, WriteBatch
 from graft.platform.files import check_regular, sync_directory
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver.bootstrap import Founding, initialize_store
@@ -177,10 +177,10 @@ def _restore_state(
     try:
         for chunk in chunks:
             runs += sum(table == "runs" for table, _, _ in chunk)
-            store.commit(Turn(staging=chunk))
-        store.commit(Turn(switch=Switch(index, 0)))
+            store.commit(WriteBatch(staging=chunk))
+        store.commit(WriteBatch(switch=Switch(index, 0)))
         while store.spare_rows():
-            store.commit(Turn(sweep=True))
+            store.commit(WriteBatch(sweep=True))
         protection = None if is_current else _protect(store, index)
         initialize_store(store, Founding(LOCAL_MEMBER, version=version), SystemEntropy())
     finally:
@@ -195,13 +195,13 @@ def _protect(store: Store, index: int) -> Protection:
     loader.load(store)
     engine.applied = index - 1
     time = EngineTime(engine, SystemClock())
-    time.begin_term()
+    time.start_term()
     if loader.apply(index, ForceFailover(is_restore=True, **time.stamp())).refused:
         raise GraftError(
             "an internal error prevents Graft from protecting the restored runs; please report it",
             hint="--assume-current restores the backup, but repeats the steps that ran after it",
         )
-    store.commit(Turn(changes=engine.drain(), applied=index))
+    store.commit(WriteBatch(changes=engine.drain(), applied=index))
     return Protection.of(engine.state)
 
 

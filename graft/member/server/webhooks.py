@@ -51,7 +51,7 @@ async def open_webhooks(
     """Serve webhooks, and yield the bound addresses."""
     async with open_http(settings.listen, "webhooks.listen") as listener:
         address = settings.address or f"http://{listener.addresses[0]}"
-        webhooks = Webhooks(member.runs, member.host.values.sealer, address, audit)
+        webhooks = Webhooks(member.runs, member.host.values.cipher, address, audit)
         member.runs.address_of = webhooks.url_for
         listener.serve(webhooks, HttpLimits(body_bytes=MAX_BODY_BYTES))
         yield listener.addresses
@@ -60,20 +60,20 @@ async def open_webhooks(
 class Webhooks:
     """A member's webhook handler. `address` is the public base URL, such as `https://hooks.example.org`."""
 
-    def __init__(self, runs: ClusterRuns, sealer: SecretCipher, address: str, audit: Audit) -> None:
-        self._runs, self._sealer, self.address, self._audit = runs, sealer, address, audit
+    def __init__(self, runs: ClusterRuns, cipher: SecretCipher, address: str, audit: Audit) -> None:
+        self._runs, self._cipher, self.address, self._audit = runs, cipher, address, audit
         self._repeats = RepeatFilter()
 
     def url_for(self, run_id: str, path: str) -> str:
         token = (
-            self._sealer.encrypt(ROOT, _token_context(run_id, path))[ENCRYPTED_KEY].translate(_TO_URL_SAFE).rstrip("=")
+            self._cipher.encrypt(ROOT, _token_context(run_id, path))[ENCRYPTED_KEY].translate(_TO_URL_SAFE).rstrip("=")
         )
         return f"{self.address.rstrip('/')}/{ROOT}/{quote(run_id, safe='')}/{quote(path, safe='')}/{token}"
 
     def _is_valid_token(self, run_id: str, path: str, token: str) -> bool:
         ciphertext = token.translate(_FROM_URL_SAFE) + "=" * (-len(token) % 4)
         try:
-            return bool(self._sealer.decrypt({ENCRYPTED_KEY: ciphertext}, _token_context(run_id, path)) == ROOT)
+            return bool(self._cipher.decrypt({ENCRYPTED_KEY: ciphertext}, _token_context(run_id, path)) == ROOT)
         except (ExpressionError, ValueError):
             return False
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from graft import raft
 from graft.errors import UsageError
-from graft.interfaces import Entropy, LogBounds, Reader, Snapshots, Store, Turn
+from graft.interfaces import Entropy, LogBounds, Reader, Snapshots, Store, WriteBatch
 from graft.raft.driver.hard_state import decode_hard_state, encode_hard_state
 from graft.raft.view import View
 
@@ -76,7 +76,7 @@ def initialize_store(store: Store, bootstrap: Founding, entropy: Entropy) -> tup
         incarnation = entropy.u64() >> 1
     members = tuple(sorted(initial_members, key=lambda peer: peer.id))
     state = raft.HardState(configurations=((0, raft.Configuration(members)),), versions=((0, bootstrap.version),))
-    store.commit(Turn(hard_state=encode_hard_state(state, incarnation)))
+    store.commit(WriteBatch(hard_state=encode_hard_state(state, incarnation)))
     return state, incarnation
 
 
@@ -128,7 +128,9 @@ def adopt(store: Store, id: str) -> None:
         vote=None if hard.vote is None else id,
         configurations=((index, raft.Configuration((renamed,))),),
     )
-    store.commit(Turn(hard_state=encode_hard_state(state, sole.incarnation if incarnation is None else incarnation)))
+    store.commit(
+        WriteBatch(hard_state=encode_hard_state(state, sole.incarnation if incarnation is None else incarnation))
+    )
 
 
 def recover_staged_snapshot(snapshots: Snapshots | None, bounds: LogBounds) -> raft.StagedSnapshot | None:

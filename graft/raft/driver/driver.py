@@ -330,7 +330,7 @@ class RaftDriver:
         else:
             self._wakeup.set()
 
-    def before_next_look(self, call: Callable[[], None]) -> None:
+    def before_next_poll(self, call: Callable[[], None]) -> None:
         """Schedule a poll and run `call` first, so that its proposals share the write. Replaces any pending call."""
         self._before_poll = call
         self._wakeup.set()
@@ -340,7 +340,7 @@ class RaftDriver:
         self._replica.receive(messages)
         self._poll_inline()
 
-    def tell_commit(self, member: str) -> None:
+    def notify_commit(self, member: str) -> None:
         """Send the commit index without delay to a follower that is waiting for it (see `CommitNotices`)."""
         if self.leads and member != self._core.state.id:
             self._transmit(self._notices.expedite(member, self._replica.applied))

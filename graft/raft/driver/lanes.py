@@ -20,7 +20,7 @@ from collections.abc import Callable
 import msgspec
 
 from graft.errors import StorageError, StoreFull
-from graft.interfaces import Store, Switch, Turn
+from graft.interfaces import Store, Switch, WriteBatch
 from graft.raft import effects as fx
 from graft.raft.driver.applier import Applier
 from graft.raft.driver.hard_state import encode_hard_state, to_stored
@@ -35,7 +35,7 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
     either may be 0. Snapshot jobs set the `synced` callback, and `on_full` to fail rather than wait for disk space.
     """
 
-    batch: Turn
+    batch: WriteBatch
     ticket: int = 0
     applied: int = 0
     switch: fx.SwitchToSnapshot | None = None
@@ -115,7 +115,7 @@ class StateLane(Lane):
         self.staged_id = ""
         self.is_held = False  # a snapshot switch is being written
 
-    def add(self, batch: Turn, synced: Callable[[], None], on_full: Callable[[StoreFull], None] | None) -> None:
+    def add(self, batch: WriteBatch, synced: Callable[[], None], on_full: Callable[[StoreFull], None] | None) -> None:
         """Queue a batch for a snapshot job. See `Transaction`."""
         self._jobs.append(Transaction(batch, synced=synced, on_full=on_full))
 
@@ -134,7 +134,7 @@ class StateLane(Lane):
         if self._collected is None and not is_busy and self.is_behind:
             self._applier.drain()
             applied = self._collected_to = self._applier.applied
-            batch = Turn(changes=self._overlay.begin_write(), applied=applied)
+            batch = WriteBatch(changes=self._overlay.start_write(), applied=applied)
             self._collected = Transaction(batch, self._writes.newest, applied)
 
     @property
@@ -210,7 +210,7 @@ class LogLane(Lane):
         if not write.ticket and purge_to is None:
             return None
         hard = write.hard_state
-        batch = Turn(
+        batch = WriteBatch(
             entries=[to_stored(entry) for entry in write.entries],
             truncate_from=write.truncate_from,
             hard_state=None if hard is None else encode_hard_state(hard, self._incarnation),
@@ -225,7 +225,7 @@ class LogLane(Lane):
         switch = self.writes.take_switch()
         meta = switch.meta
         hard = encode_hard_state(switch.hard_state, self._incarnation)
-        batch = Turn(hard_state=hard, switch=Switch(meta.index, meta.term, switch.keep_log))
+        batch = WriteBatch(hard_state=hard, switch=Switch(meta.index, meta.term, switch.keep_log))
         return Transaction(batch, switch.ticket, meta.index, switch)
 
     def finish(self) -> Transaction:

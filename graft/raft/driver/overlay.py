@@ -32,7 +32,7 @@ class Overlay:
         self._writing: _Layer = {}
 
     def take(self, changes: Iterable[Change], lazy: Iterable[LazyChange] = ()) -> None:
-        """Add changes. Each `lazy` one must be superseded by a regular change before `begin_write`."""
+        """Add changes. Each `lazy` one must be superseded by a regular change before `start_write`."""
         layer, size = self._next, 0
         for table, key, value in changes:
             layer[table][key[:8]][key] = value
@@ -73,7 +73,7 @@ class Overlay:
         """The total size of the unwritten values."""
         return self.next_bytes + self._writing_bytes
 
-    def begin_write(self) -> list[Change]:
+    def start_write(self) -> list[Change]:
         """Return the changes for the next write batch. They remain readable until `end_write`."""
         self._writing, self._next = self._next, _layer()
         self._writing_bytes, self.next_bytes = self.next_bytes, 0

@@ -16,14 +16,14 @@ from functools import partial
 from typing import Any, Final
 
 from graft.errors import StorageError
-from graft.interfaces import Entropy, Snapshots, Store, Turn
+from graft.interfaces import Entropy, Snapshots, Store, WriteBatch
 from graft.raft import effects as fx
 from graft.raft import events as ev
 from graft.raft.driver.actions import BlockingCall
 from graft.raft.driver.lanes import StateLane
 from graft.raft.records import SnapshotMeta
 
-Steps = Generator[Turn | Callable[[], Any], Any, ev.Event | None]
+Steps = Generator[WriteBatch | Callable[[], Any], Any, ev.Event | None]
 """A job, which receives the result of each call and returns an event for the core."""
 
 SnapshotEffect = fx.TakeSnapshot | fx.DropSnapshot | fx.ReadChunk | fx.WriteChunk
@@ -83,7 +83,7 @@ class SnapshotJobs:
                 self._next()
         else:
             done, failed = partial(self._resume, job, job.send), partial(self._resume, job, job.throw)
-            if isinstance(step, Turn):
+            if isinstance(step, WriteBatch):
                 self._lane.add(step, partial(done, None), failed if self._fail_if_full else None)
             else:
                 self._call(BlockingCall(step, done, failed))
@@ -150,7 +150,7 @@ class SnapshotJobs:
         yield from self._sweep()
         with closing(snapshots.rows(meta.id)) as rows:
             while (block := (yield partial(next, rows, None))) is not None:
-                yield Turn(staging=block)
+                yield WriteBatch(staging=block)
         self._lane.staged_id = meta.id
         return None
 
@@ -166,7 +166,7 @@ class SnapshotJobs:
 
     def _sweep(self) -> Steps:
         while self._store.spare_rows():
-            yield Turn(sweep=True)
+            yield WriteBatch(sweep=True)
         return None
 
 

@@ -16,7 +16,7 @@ import outcome
 import trio
 
 from graft.errors import StorageError
-from graft.interfaces import Clock, Store, Turn
+from graft.interfaces import Clock, Store, WriteBatch
 from graft.raft.driver.lanes import Lane, Transaction
 
 MAX_BLOCK_SECONDS: Final = 0.01
@@ -45,7 +45,7 @@ class Syncer:
         """True if, in addition, over a quarter were fast. The rest may include CPU waits, which a thread worsens."""
         return self.is_steady and sorted(self._durations)[len(self._durations) // 4] <= FAST_SECONDS
 
-    async def commit(self, batch: Turn) -> None:
+    async def commit(self, batch: WriteBatch) -> None:
         """Commit a batch and wait until it is durable. Cancellation is deferred until the sync completes."""
         if self.is_fast:
             self.commit_inline(batch)
@@ -53,11 +53,11 @@ class Syncer:
         else:
             await _Commit(self, batch).run()
 
-    def commit_inline(self, batch: Turn) -> None:
+    def commit_inline(self, batch: WriteBatch) -> None:
         """Commit a batch, blocking the current thread."""
         self.sync(batch, lambda: None)
 
-    def sync(self, batch: Turn, staged: Callable[[], None]) -> None:
+    def sync(self, batch: WriteBatch, staged: Callable[[], None]) -> None:
         """Commit a batch from any thread, and record the sync time, measured from the `staged` callback."""
         started: list[float] = []
 
@@ -80,7 +80,7 @@ class _Commit:
     A lock and manual rescheduling save 30 µs per proposal over two events and a shielded scope.
     """
 
-    def __init__(self, syncer: Syncer, batch: Turn) -> None:
+    def __init__(self, syncer: Syncer, batch: WriteBatch) -> None:
         self._syncer, self._batch = syncer, batch
         self._task, self._token = trio.lowlevel.current_task(), trio.lowlevel.current_trio_token()
         self._staged = threading.Lock()

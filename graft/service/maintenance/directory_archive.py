@@ -24,7 +24,7 @@ from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
 from graft.security.keys.file_keys import file_cipher
 from graft.security.keys.streams import as_file, decrypt_stream, encrypt_stream
-from graft.storage.blobs import PIECE
+from graft.storage.blobs import BLOB_CHUNK_BYTES
 from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.files.write_ledger import private_link, read_entry, write_entry
 
@@ -100,7 +100,7 @@ def _header(root: str, root_mtime_ns: int, scratch: str, path: str, status: os.s
 
 def _read_exactly(file: BinaryIO, size: int) -> Iterator[bytes]:
     while size:
-        if not (chunk := file.read(min(size, PIECE))):
+        if not (chunk := file.read(min(size, BLOB_CHUNK_BYTES))):
             raise OSError("a file was truncated while it was being read")
         size -= len(chunk)
         yield chunk

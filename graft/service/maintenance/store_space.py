@@ -30,7 +30,7 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.host import Host
 from graft.engine.records import id_key
-from graft.errors import MAKE_ROOM, NoRoom, StorageError
+from graft.errors import FREE_SPACE_HINT, NoRoom, StorageError
 from graft.interfaces import Usage
 from graft.service.maintenance.blob_collector import referenced_values
 from graft.service.maintenance.retention import IDLE_FACTOR
@@ -171,7 +171,7 @@ class SpaceMonitor:
         member, report = self._fullest()
         if report.level < threshold or self._is_existing_work(command):
             return None
-        return NoRoom(self._describe(member, report), hint=MAKE_ROOM)
+        return NoRoom(self._describe(member, report), hint=FREE_SPACE_HINT)
 
     def _is_existing_work(self, command: Any) -> bool:
         """Return whether the command is a duplicate start, or a retry of a run that is still active."""
@@ -215,7 +215,7 @@ class SpaceMonitor:
             return
         self._logged_level, self._improved_at = level, math.inf
         if level > Level.FREE:
-            text = f"{self._describe(self._host.member, self._own)}; {MAKE_ROOM}"
+            text = f"{self._describe(self._host.member, self._own)}; {FREE_SPACE_HINT}"
         else:
             text = f"the store has free space again: {self._own.text}"
         for observer in self._host.observers:

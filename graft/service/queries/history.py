@@ -120,7 +120,7 @@ class RunReader:
         runs = self._view.runs(prefix=prefix, name=name, hooks=hooks, namespace=namespace)
         return [self._summary(run) for run in islice(runs, limit)]
 
-    async def found(
+    async def search(
         self,
         query: RunQuery,
         now: int,

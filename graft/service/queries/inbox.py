@@ -22,7 +22,7 @@ from graft.plan.actions import WaitAction
 from graft.plan.result_use import expected_result
 from graft.plan.types import render_type
 from graft.service.queries.run_views import step_reason
-from graft.statuses import FINAL, INTERNAL, PAUSES, PERSON, STORE_FULL
+from graft.statuses import FINAL, INTERNAL, MANUAL, PAUSES, STORE_FULL
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -36,7 +36,7 @@ MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, se
 def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
     """Yield an item for each of `runs` whose pause only a user can end."""
     for run in runs:
-        if run.status in FINAL or run.paused not in (PERSON, INTERNAL, STORE_FULL):
+        if run.status in FINAL or run.paused not in (MANUAL, INTERNAL, STORE_FULL):
             continue
         since = run.pauses[-1][0] if run.pauses else run.started_wall
         if run.paused == INTERNAL:

@@ -71,12 +71,12 @@ class EffectModel:
                 if _is_final(state, key):
                     self.final.add(position)
 
-    def resolve(self, state: State, key: StepKey, did: bool) -> None:
+    def resolve(self, state: State, key: StepKey, had_effect: bool) -> None:
         scope = state.scopes[key[:2]]
         if scope.of != NONE:
-            if did:
+            if had_effect:
                 self.settle(state, key, "succeeded", None)
-        elif not did:
+        elif not had_effect:
             self.forget(self._position(state, key))
 
     def forget(self, position: Position) -> None:

@@ -390,10 +390,10 @@ class EngineHarness:
         needs = {key: dict(state.node_of(state.steps[key]).resources) for key in self.attempts}
         for key in started:
             member = self.attempts[key].member
-            offers = dict(state.members[member].resources)
+            capacities = dict(state.members[member].resources)
             for name in needs[key]:
                 taken = sum(needs[other].get(name, 0) for other, out in self.attempts.items() if out.member == member)
-                assert taken <= offers.get(name, 0), f"{member} is overcommitted: {taken} of {name} in use"
+                assert taken <= capacities.get(name, 0), f"{member} is overcommitted: {taken} of {name} in use"
 
     def _check_needs(self, started: list[StepKey]) -> None:
         """Check from the reported events that no step starts before its dependencies have finished."""
@@ -428,15 +428,15 @@ class EngineHarness:
     # Commands
 
     def register(
-        self, member: str = MEMBER, slots: tuple[tuple[str, int], ...] | None = None, **offer: object
+        self, member: str = MEMBER, slots: tuple[tuple[str, int], ...] | None = None, **fields: object
     ) -> Applied:
         """Register a new incarnation of a member, losing the attempts of the previous one."""
         self.incarnation += 1
         self._lose(member)
         self.incarnations[member] = self.incarnation
         slots = self.slots if slots is None else slots
-        offer = {"rules": RULES} | offer
-        return self.apply(RegisterMember(member, self.incarnation, slots, **offer, **self.stamp()))  # type: ignore[arg-type]
+        fields = {"rules": RULES} | fields
+        return self.apply(RegisterMember(member, self.incarnation, slots, **fields, **self.stamp()))  # type: ignore[arg-type]
 
     def _lose(self, member: str) -> dict[tuple[int, int, int], StartAttempt]:
         self.incarnations.pop(member, None)
@@ -523,7 +523,7 @@ class EngineHarness:
     def items(self, effect: Decide, count: int, taken: Iterable[int] = ()) -> Applied:
         """Decide a map's items. `taken` lists those that reuse an earlier run's result."""
         data, reused = msgspec.json.encode((None, list(range(count)))), tuple((i, b"0") for i in sorted(taken))
-        return self.decide(effect, "items", data=data, number=count, given=reused)
+        return self.decide(effect, "items", data=data, number=count, reused=reused)
 
     def timers(self, milliseconds: int) -> Applied:
         self.now += milliseconds
@@ -551,23 +551,23 @@ class EngineHarness:
         record: Any = decode_record("runs", self.stored["runs", run_key(run)])
         old = decode(self.stored["plans", bytes.fromhex(record.plan)])
         plan = align_plan(old, plan)
-        again, inside = nodes_to_rerun(compare_plans(old, plan, keep))
+        rerun, inside = nodes_to_rerun(compare_plans(old, plan, keep))
         hash = self.apply(RegisterPlan(encode(plan), **self.stamp())).result
-        command = UpgradeRun(run, hash, generation or record.generation, b"{}", again, inside, why="upgraded by ann")
+        command = UpgradeRun(run, hash, generation or record.generation, b"{}", rerun, inside, note="upgraded by ann")
         return self.apply(replace(command, **self.stamp()))
 
-    def resolve(self, key: tuple[int, int, int], did: bool, value: bytes | None = None) -> Applied:
+    def resolve(self, key: tuple[int, int, int], had_effect: bool, value: bytes | None = None) -> Applied:
         """Resolve an uncertain or parked step."""
-        self.effects.resolve(self.engine.state, key, did)
-        return self.apply(ResolveStep(*key, did, value, **self.stamp()))
+        self.effects.resolve(self.engine.state, key, had_effect)
+        return self.apply(ResolveStep(*key, had_effect, value, **self.stamp()))
 
     def answer(self, key: StepKey, id: str, value: bytes | None = b"{}", reason: str = "approved by ann") -> Applied:
         """Approve a waiting step, or reject it if `value` is None."""
-        command = AnswerWait(key[0], id, *key[1:], value=value, why=reason, **self.stamp())
+        command = AnswerWait(key[0], id, *key[1:], value=value, note=reason, **self.stamp())
         return self.apply(command)
 
     def signal(self, name: str, id: str, value: bytes = b"1", run: int = 1) -> Applied:
-        return self.apply(AnswerWait(run, id, NONE, NONE, name, value, why="sent by ann", **self.stamp()))
+        return self.apply(AnswerWait(run, id, NONE, NONE, name, value, note="sent by ann", **self.stamp()))
 
     def forget_results(self, *keys: bytes, age: int = 0) -> Applied:
         """Evict cached results. A nonzero `age` names an older version of each, which must have no effect."""

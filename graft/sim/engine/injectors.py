@@ -55,7 +55,7 @@ CONFIGS: Final[tuple[dict[str, Any], ...]] = (
 
 def inject(world: EngineWorld, fault: Fault) -> None:
     world.fired[fault.kind] += 1
-    INJECTORS[fault.kind](world, SplitMix(fault.dice))  # not `fault.rng()`: saved trials depend on this stream
+    INJECTORS[fault.kind](world, SplitMix(fault.seed))  # not `fault.rng()`: saved trials depend on this stream
 
 
 # User operations, which arrive after a delay and are sometimes duplicated
@@ -115,7 +115,7 @@ def fire(world: EngineWorld, rng: SplitMix) -> None:
         schedule(world, rng)
     name, scheduled_at = world.trial.plan.name, state.meta.clock + rng.between(-500, 500)
     late, key = rng.chance(300), key_of(world.trial.plan.root.concurrency, rng)
-    _submit(world, rng, lambda: fire_once(world, name, scheduled_at, waits=late, key=key))
+    _submit(world, rng, lambda: fire_once(world, name, scheduled_at, is_backfill=late, key=key))
 
 
 def fire_once(world: EngineWorld, name: str, scheduled_at: int, **more: Any) -> None:
@@ -148,7 +148,7 @@ def cancel_step(world: EngineWorld, rng: SplitMix) -> None:
 
 def pause(world: EngineWorld, rng: SplitMix) -> None:
     run, reason = _pick_run(world, rng), rng.choice(("", "by ann"))
-    _submit(world, rng, lambda: world.apply(PauseRun(run, "person", why=reason, **world.stamp())))
+    _submit(world, rng, lambda: world.apply(PauseRun(run, "person", note=reason, **world.stamp())))
 
 
 def go_on(world: EngineWorld, rng: SplitMix) -> None:
@@ -199,16 +199,16 @@ def move_run(world: EngineWorld, run: int, plan: Plan, keep: list[str], generati
 
 
 def resolve(world: EngineWorld, rng: SplitMix) -> None:
-    key, did = _pick_step(world, rng, "uncertain", "waiting"), rng.chance(500)
+    key, had_effect = _pick_step(world, rng, "uncertain", "waiting"), rng.chance(500)
     if key is not None:
-        _submit(world, rng, lambda: resolve_step(world, key, did))
+        _submit(world, rng, lambda: resolve_step(world, key, had_effect))
 
 
-def resolve_step(world: EngineWorld, key: StepKey, did: bool) -> None:
+def resolve_step(world: EngineWorld, key: StepKey, had_effect: bool) -> None:
     state = world.engine.state
     step = state.steps.get(key)
     if step is not None and (step.status == "uncertain" or state.is_parked(step)) and not state.is_open(step):
-        assert world.resolve(key, did).refused is None
+        assert world.resolve(key, had_effect).refused is None
 
 
 def answer(world: EngineWorld, rng: SplitMix) -> None:
@@ -224,9 +224,9 @@ def answer(world: EngineWorld, rng: SplitMix) -> None:
     elif state.scopes:
         run, scope = rng.choice(sorted(state.scopes))
         nodes = state.graph_of(state.scopes[run, scope]).nodes if run in state.runs else ()
-        waits = [i for i, node in enumerate(nodes) if node.kind == "wait" and not node.layers]
-        if waits and state.scopes[run, scope].node == NONE:
-            early = (run, scope, rng.choice(waits))
+        is_backfill = [i for i, node in enumerate(nodes) if node.kind == "wait" and not node.layers]
+        if is_backfill and state.scopes[run, scope].node == NONE:
+            early = (run, scope, rng.choice(is_backfill))
             _submit(world, rng, lambda: world.send_answer(id, early, rejects))
 
 

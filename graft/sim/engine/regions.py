@@ -177,7 +177,7 @@ def draw_regional(seed: int) -> Trial:
     plan = trial.plan
     blocks = tuple(evolve(block, nodes=with_once(block.nodes), finals=with_once(block.finals)) for block in plan.blocks)
     times_ms = rng.sample(range(rng.choice((50, 500, 4_000))), rng.between(1, 3))
-    added = [Fault(rng.choice((*INJECTORS, FORCED)), at_ms * MS, dice=rng.u64() >> 32) for at_ms in times_ms]
+    added = [Fault(rng.choice((*INJECTORS, FORCED)), at_ms * MS, seed=rng.u64() >> 32) for at_ms in times_ms]
     faults = tuple(sorted((*trial.faults, *added), key=lambda fault: fault.delay_us))
     return evolve(trial, plan=evolve(plan, blocks=blocks, hooks=with_once(plan.hooks)), faults=faults, is_flat=False)
 

@@ -66,7 +66,7 @@ class Trial:
     is_ranked: bool = False
 
     def dumps(self) -> str:
-        faults = [[fault.delay_us // 1000, fault.kind, fault.dice] for fault in self.faults]
+        faults = [[fault.delay_us // 1000, fault.kind, fault.seed] for fault in self.faults]
         fields = {"seed": self.seed, "slots": self.slots, "noise": self.noise, "troubles": faults}
         fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked}
         return json.dumps(fields | {"plan": json.loads(encode(self.plan))}, separators=(",", ":"))
@@ -76,7 +76,7 @@ def loads(text: str) -> Trial:
     """Parse the output of `Trial.dumps`."""
     fields: dict[str, Any] = json.loads(text)
     plan = decode(json.dumps(fields.pop("plan")).encode())
-    faults = tuple(Fault(kind, at_ms * 1000, dice=seed) for at_ms, kind, seed in fields.pop("troubles"))
+    faults = tuple(Fault(kind, at_ms * 1000, seed=seed) for at_ms, kind, seed in fields.pop("troubles"))
     return Trial(plan=plan, faults=faults, **fields)
 
 
@@ -90,7 +90,7 @@ def draw(seed: int) -> Trial:
     if not kinds or rng.chance(100):
         return trial
     faults = [
-        Fault(delay_us=rng.below(MAX_MS) * 1000, kind=rng.choice(kinds), dice=rng.u64() >> 32)
+        Fault(delay_us=rng.below(MAX_MS) * 1000, kind=rng.choice(kinds), seed=rng.u64() >> 32)
         for _ in range(rng.below(MAX_FAULTS))
     ]
     return evolve(trial, faults=tuple(sorted(faults, key=lambda fault: fault.delay_us)))
@@ -107,7 +107,7 @@ def draw_with_placement(seed: int) -> Trial:
 
 def draw_with_affinity(seed: int) -> Trial:
     trial, rng = draw(seed), stream(seed, "affinity")
-    joins = tuple(Fault("register", 0, dice=rng.u64() >> 32) for _ in range(4))
+    joins = tuple(Fault("register", 0, seed=rng.u64() >> 32) for _ in range(4))
     return evolve(trial, plan=_with_rules(trial.plan, rng), faults=joins + trial.faults, is_flat=False)
 
 

@@ -76,7 +76,7 @@ class EngineWorld(EngineHarness):
         self.crashed: set[int] = set()
         self.ids: dict[str, int] = {}  # the runs that were started and not removed
         self.is_healed = False
-        self.asked = set[StepKey]()  # steps that are waiting for an answer
+        self.prompted = set[StepKey]()  # steps that are waiting for an answer
         self.answered = set[str]()  # ids of accepted answers
         self.fired = Counter[str]()
         self.scheduled_at = 0  # the last accepted scheduled time
@@ -85,9 +85,9 @@ class EngineWorld(EngineHarness):
         self._tick_at: int | None = None
 
     def register(
-        self, member: str = MEMBER, slots: tuple[tuple[str, int], ...] | None = None, **offer: object
+        self, member: str = MEMBER, slots: tuple[tuple[str, int], ...] | None = None, **fields: object
     ) -> Applied:
-        return super().register(member, slots, **({"resources": MACHINE} | offer))
+        return super().register(member, slots, **({"resources": MACHINE} | fields))
 
     # Time
 
@@ -239,12 +239,12 @@ class EngineWorld(EngineHarness):
         for scope, ordinal, status, reason, _ in happened.events:
             key = (happened.run, scope, ordinal)
             if status == "waiting" and reason.startswith(ANSWERS):
-                self.asked.add(key)
+                self.prompted.add(key)
                 rng = self._rng("answer", key)
                 if self.trial.is_flat or rng.chance(600):
                     self.call_later(rng.exponential(300), self.reply, key)
-            elif key in self.asked and status in FINAL:
-                self.asked.discard(key)
+            elif key in self.prompted and status in FINAL:
+                self.prompted.discard(key)
                 step = self.engine.state.steps.get(key)  # a cache lookup may have evicted it
                 if step is not None and status != "cancelled":
                     error = "" if step.error is None else step.error.type
@@ -272,11 +272,11 @@ class EngineWorld(EngineHarness):
 
     def _once(self, id: str, answer: Callable[[], Applied]) -> None:
         """Submit an answer, and check that a duplicate is accepted without effect."""
-        before = set(self.asked)
+        before = set(self.prompted)
         refused = answer().refused
         if id in self.answered:
             assert refused is None, f"the duplicate answer {id} was rejected: {refused}"
-            assert self.asked == before, f"the answer {id} counted twice"
+            assert self.prompted == before, f"the answer {id} counted twice"
         elif refused is None:
             self.answered.add(id)
 

@@ -36,7 +36,7 @@ BUGS: Final = (
         "await self.call(store.claim, outcome_name(self.owner, key), _encode(request.if_claimed))",
         "_encode(request.if_claimed)",
     ),
-    _bug("overlap", "an adopted job's claim is removed", "ledger:Ledger.remove", "request.kept_claims", "()"),
+    _bug("overlap", "an adopted job's claim is removed", "ledger:Ledger.remove", "request.retained_claims", "()"),
     _bug(
         "lost-submit",
         "a lost submission is not repeated",

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from graft import raft
 from graft.engine import Applied, Happened
 from graft.engine.commands import AttemptSettled, Command, RegisterPlan, SetStandbys, SucceedAttempts, as_settled
-from graft.engine.driver.environment import Offer
+from graft.engine.driver.environment import Capacity
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.records import MOCK_EXECUTOR
 from graft.ids import StepKey
@@ -181,7 +181,7 @@ class FlowCluster:
         self._due: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._wakeup_us = 0  # heap time
         self.listener: TrafficListener | None = None
-        self.before_operation: Callable[[str, str], None] = lambda member, act: None
+        self.before_operation: Callable[[str, str], None] = lambda member, operation: None
         self._serial = 0
 
     # Members
@@ -325,7 +325,7 @@ class FlowCluster:
             assert self.heap.step(), "the event heap is empty"
 
 
-def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str, Offer]:
+def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str, Capacity]:
     """Return member capacities that satisfy the plans.
 
     Label values are distributed round-robin. Each member has twice the largest request for each resource.
@@ -344,7 +344,7 @@ def required_capacities(plans: Iterable[Plan], setup: ClusterSetup) -> dict[str,
         {name: values[i % len(values)] for name, values in label_values.items()} for i in range(len(setup.members))
     ]
     return {
-        id: Offer(
+        id: Capacity(
             setup.slots,
             labels=member_labels,
             zone=id if has_zones else "",

@@ -107,11 +107,11 @@ def replay_command(
 
 def format_counterexample(finding: Finding, result: FlowResult) -> str:
     """Format a finding with the trace that led to it."""
-    story = result.story[: finding.line]
+    trace = result.story[: finding.line]
     lines = [finding.text, *(f"  {name} = {value}" for name, value in finding.values), ""]
-    for number in relevant_lines(story, finding.text):
-        line = story[number]
+    for number in relevant_lines(trace, finding.text):
+        line = trace[number]
         lines.append(f"{'!' if line.fault else ' '} {f'{line.at_us / 1e6:.2f}s':>10}  {line.who:1}  {line.text}")
         lines += [f"{'':19}{message}" for message in line.detail.splitlines()]
-    fix = suggest_fix(finding, story)
+    fix = suggest_fix(finding, trace)
     return "\n".join([*lines, "", *([fix] if fix else [])])

@@ -50,7 +50,7 @@ def _paths(simulator: FlowSimulator) -> Iterator[_Path]:
     explored = set[str]()
     variants = [(run.variant, run.profile) for run in simulator.variants.runs.values()]
     for variant, profile in [(None, simulator.profile), *variants]:
-        points, steps = fault_points(simulator, profile), {*map(step_name, (*profile.steps, *profile.asked))}
+        points, steps = fault_points(simulator, profile), {*map(step_name, (*profile.steps, *profile.prompted))}
         if variant is not None and steps <= explored:
             last_items = {(step_name(fault.step), fault.kind): fault for fault in points if fault.step}
             yield _Path(variant, list(last_items.values()), {})
@@ -120,8 +120,8 @@ def fault_points(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
             raise UsageError(f"`{name}` cannot be explored exhaustively", hint=f"--explore supports {', '.join(KINDS)}")
     kinds = [kind for kind in KINDS if kind in simulator.kinds]
     members = simulator.scenario.cluster.members if "crash" in kinds else ()
-    points = [_crash(member, point) for point in range(profile.moments) for member in members]
-    for paths, possible in ((profile.steps, STEP_FAULTS), (profile.asked, {NO_ANSWER})):
+    points = [_crash(member, point) for point in range(profile.point_count) for member in members]
+    for paths, possible in ((profile.steps, STEP_FAULTS), (profile.prompted, {NO_ANSWER})):
         for path in paths:
             mocked = [kind for kind, _ in simulation.mocks.get(step_name(path), Mock()).fails]
             points += [_failure(path, kind) for kind in dict.fromkeys([*filter(possible.__contains__, kinds), *mocked])]
@@ -132,7 +132,7 @@ def _operation_crashes(simulator: FlowSimulator, profile: RunProfile) -> list[Fa
     """Return a crash before every write, send and apply of every member."""
     if "crash" not in simulator.kinds:
         return []
-    counts = profile.acts
+    counts = profile.operation_counts
     return [
         _crash_before(member, f"{operation}{number}")
         for member, operation in counts
@@ -145,11 +145,13 @@ def _group(fault: Fault) -> str:
 
 
 def _crash(member: str, point: int) -> Fault:
-    return Fault("crash", name=f"{member}@{point}", moment=point, for_us=DURATIONS["crash"][1] * MS, member=member)
+    return Fault("crash", name=f"{member}@{point}", point=point, for_us=DURATIONS["crash"][1] * MS, member=member)
 
 
 def _crash_before(member: str, operation: str) -> Fault:
-    return Fault("crash", name=f"{member}@{operation}", for_us=DURATIONS["crash"][1] * MS, member=member, act=operation)
+    return Fault(
+        "crash", name=f"{member}@{operation}", for_us=DURATIONS["crash"][1] * MS, member=member, operation=operation
+    )
 
 
 def _failure(path: str, kind: str) -> Fault:

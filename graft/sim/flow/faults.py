@@ -63,17 +63,17 @@ class RunProfile:
     """The fault targets that a run encountered.
 
     Attributes:
-        moments: The number of injection points.
+        point_count: The number of injection points.
         steps: The paths of the steps that ran on a worker.
-        asked: The paths of the steps that waited for an answer.
-        acts: The number of writes, sends and applies, by member and operation.
+        prompted: The paths of the steps that waited for an answer.
+        operation_counts: The number of writes, sends and applies, by member and operation.
         jobs: The paths of the steps that ran on an external executor.
     """
 
-    moments: int
+    point_count: int
     steps: tuple[str, ...]
-    asked: tuple[str, ...]
-    acts: Mapping[tuple[str, str], int]
+    prompted: tuple[str, ...]
+    operation_counts: Mapping[tuple[str, str], int]
     jobs: tuple[str, ...] = ()
 
 
@@ -106,16 +106,16 @@ def _draw_some(
 def _is_possible(kind: str, course: RunProfile) -> bool:
     if kind in JOB_FAULTS:
         return bool(course.jobs)
-    return bool(course.steps) if kind in STEP_FAULTS else bool(course.asked) if kind == NO_ANSWER else True
+    return bool(course.steps) if kind in STEP_FAULTS else bool(course.prompted) if kind == NO_ANSWER else True
 
 
 def _draw(name: str, kind: str, course: RunProfile, rng: SplitMix) -> Fault:
     if kind == NO_ANSWER:
-        return Fault(kind, name=name, step=rng.choice(course.asked))
+        return Fault(kind, name=name, step=rng.choice(course.prompted))
     if kind in STEP_FAULTS:
         times = rng.choice((1, 1, 2, PERMANENT)) if kind == "step_error" else rng.choice((1, 1, 2, 3))
         return Fault(kind, name=name, step=rng.choice(course.jobs if kind == PREEMPTION else course.steps), times=times)
-    point, delay = rng.below(course.moments), rng.choice((0, 5 * MS, 100 * MS, 1_000 * MS))
+    point, delay = rng.below(course.point_count), rng.choice((0, 5 * MS, 100 * MS, 1_000 * MS))
     for_us = rng.between(*DURATIONS[kind]) * MS
     return Fault(kind, rng.exponential(delay), for_us, rng.u64() >> 16, name, point)
 

@@ -11,7 +11,7 @@ from attrs import frozen
 from graft import raft
 from graft.engine import Applied, Happened
 from graft.engine.commands import Command
-from graft.engine.driver.environment import Offer
+from graft.engine.driver.environment import Capacity
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import Order
 from graft.ids import StepKey
@@ -173,11 +173,11 @@ class ClusterContext(Protocol):
     @property
     def clocks(self) -> Mapping[str, Clock]: ...
     @property
-    def capacities(self) -> Mapping[str, Offer]: ...
+    def capacities(self) -> Mapping[str, Capacity]: ...
     @property
     def worker(self) -> AttemptWorker: ...
 
-    def before_operation(self, member: str, act: str) -> None:
+    def before_operation(self, member: str, operation: str) -> None:
         """Announce an operation. Raises `PowerOff` if the member crashes before it."""
 
     def send(self, source: str, target: str, message: Any) -> None: ...

@@ -301,10 +301,10 @@ class InvariantChecker:
         """Evaluate the user's invariants in the current state."""
         self._note_witnesses("always")
         for invariant in self._simulation.invariants:
-            if invariant.moment == "always" and not self._holds(invariant):
+            if invariant.kind == "always" and not self._holds(invariant):
                 self._report_violation(invariant)
             elif (
-                invariant.moment in ("eventually", "sometimes")
+                invariant.kind in ("eventually", "sometimes")
                 and invariant.text not in self.seen
                 and self._holds(invariant)
             ):
@@ -315,10 +315,10 @@ class InvariantChecker:
         if self._reads_statuses:
             self.check_invariants()
 
-    def _note_witnesses(self, moment: InvariantKind) -> None:
+    def _note_witnesses(self, kind: InvariantKind) -> None:
         for invariant, conditions in zip(self._simulation.invariants, self._witnesses, strict=True):
             for witness in conditions:
-                if invariant.moment == moment and witness.id not in self.exercised:
+                if invariant.kind == kind and witness.id not in self.exercised:
                     with suppress(ExpressionError):  # it reads a value that is still missing
                         if is_true(witness.condition(self._value)):
                             self.exercised.add(witness.id)
@@ -348,10 +348,8 @@ class InvariantChecker:
             if run.status != "succeeded":
                 self._check_compensation(run.start.id)
         for invariant in self._simulation.invariants:
-            is_violated = (
-                not self._holds(invariant) if invariant.moment == "at_end" else invariant.text not in self.seen
-            )
-            if is_violated and invariant.moment in ("at_end", "eventually"):
+            is_violated = not self._holds(invariant) if invariant.kind == "at_end" else invariant.text not in self.seen
+            if is_violated and invariant.kind in ("at_end", "eventually"):
                 self._report_violation(invariant)
 
     def _check_compensation(self, run: str) -> None:
@@ -376,11 +374,11 @@ class InvariantChecker:
         self.add(Finding("left_behind", name, text, hint))
 
     def _report_violation(self, invariant: FlowInvariant) -> None:
-        if (invariant.moment, invariant.text) in self.findings:
+        if (invariant.kind, invariant.text) in self.findings:
             return
         self.exercised.update(witness.id for witness in witnesses(invariant))
-        text, values = f"{_VIOLATIONS[invariant.moment]}: {invariant.text}", operand_values(invariant.tree, self._value)
-        self.add(Finding(invariant.moment, invariant.text, text, self._hint(invariant), values=values))
+        text, values = f"{_VIOLATIONS[invariant.kind]}: {invariant.text}", operand_values(invariant.tree, self._value)
+        self.add(Finding(invariant.kind, invariant.text, text, self._hint(invariant), values=values))
 
     def _hint(self, invariant: FlowInvariant) -> str:
         """Suggest a fix for the common causes of a violation."""

@@ -16,7 +16,7 @@ from attrs import frozen
 from graft.api.runs import EventView
 from graft.engine.commands import CancelRun, Command, PauseRun, ResolveStep, RetryRun, UnpauseRun
 from graft.ids import StepKey
-from graft.statuses import FINAL, LOST_MEMBER, PAUSES, PERSON
+from graft.statuses import FINAL, LOST_MEMBER, MANUAL, PAUSES
 
 OperationKind = Literal["cancel", "pause", "unpause", "retry", "did", "did_not", "generation", "now"]
 """Two kinds are only ordering markers: `generation` (a retry or upgrade) and `now` (the end of a live recording)."""
@@ -55,11 +55,11 @@ class RecordedOperation:
                 return CancelRun(*key, self.reason)
             case "pause":
                 is_held = self.reason in PAUSES
-                return PauseRun(key[0], self.reason) if is_held else PauseRun(key[0], PERSON, why=self.reason)
+                return PauseRun(key[0], self.reason) if is_held else PauseRun(key[0], MANUAL, note=self.reason)
             case "unpause":
-                return UnpauseRun(key[0], why=self.reason)
+                return UnpauseRun(key[0], note=self.reason)
             case "retry":
-                return RetryRun(*key, why=self.reason)
+                return RetryRun(*key, note=self.reason)
             case "did" | "did_not":
                 return ResolveStep(*key, self.kind == "did", self.value, self.reason)
         return None

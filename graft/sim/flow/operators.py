@@ -65,7 +65,7 @@ class Operators:
             if known.took_us is not None:
                 target = (NONE, NONE) if action.signal else key[1:]
                 outcome = known.outcome
-                answer = AnswerWait(key[0], path, *target, action.signal, outcome.value, why=outcome.source)
+                answer = AnswerWait(key[0], path, *target, action.signal, outcome.value, note=outcome.source)
                 self.cluster.after(known.took_us, self._submit, answer)
             return
         payload = self._payload(action, step_name(path))
@@ -75,10 +75,10 @@ class Operators:
         if action.signal:
             answer = AnswerWait(key[0], path, NONE, NONE, action.signal, msgspec.json.encode(payload))
         elif failure:
-            answer = AnswerWait(key[0], path, key[1], key[2], why="rejected by an operator")
+            answer = AnswerWait(key[0], path, key[1], key[2], note="rejected by an operator")
         else:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
-            answer = AnswerWait(key[0], path, key[1], key[2], value=value, why="approved by ann")
+            answer = AnswerWait(key[0], path, key[1], key[2], value=value, note="approved by ann")
         verb = f"sends the signal `{action.signal}` to" if action.signal else "rejects" if failure else "approves"
         self.cluster.after(delay, self._answer, self._history, f"{verb} `{_display_path(process, step)}`", answer)
 
@@ -113,7 +113,7 @@ class Operators:
             self._interventions += step.error != MAY_HAVE_RUN  # a forced failover affects any number of steps
             command, action = self._intervention(leader, step), f"retries `{path}`"
             if isinstance(command, ResolveStep):
-                action = f"resolves `{path}`: it {'took' if command.did else 'did not take'} effect"
+                action = f"resolves `{path}`: it {'took' if command.had_effect else 'had_effect not take'} effect"
             self._perform(action, command)
             return True
         return False

@@ -25,7 +25,7 @@ from graft.engine.commands import (
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
-from graft.engine.driver.orders import BeginAttempt, Order, ProposeCommand, ReportReplaced, StopAttempt, SubmitCommand
+from graft.engine.driver.orders import Order, ProposeCommand, ReportReplaced, RunAttempt, StopAttempt, SubmitCommand
 from graft.engine.effects import PlansReleased
 from graft.errors import StorageError
 from graft.member.cluster.lease_times import LeaseTimes
@@ -85,7 +85,7 @@ class _ReplicaLog:
     def propose(self, command: Command, done: ResultCallback, refused: ErrorCallback, *, is_last: bool = False) -> None:
         self._replica.propose(command, done, refused)
 
-    def tell_commit(self, member: str) -> None:
+    def notify_commit(self, member: str) -> None:
         """Do nothing: a bare replica never delays commit notifications."""
 
 
@@ -164,10 +164,10 @@ class FlowProcess:
         self._deferred: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._wakes_at = math.inf
         clock = cluster.clocks[id]
-        site = MemberEnvironment(
+        environment = MemberEnvironment(
             Founding(id, cluster.founders, version=CLUSTER_VERSION), store, clock, rng, process_tag=""
         )
-        identity, recovered = open_member(store, site.founding, rng, None)
+        identity, recovered = open_member(store, environment.founding, rng, None)
         config = raft.Config(
             id=id,
             incarnation=identity.incarnation,
@@ -179,7 +179,7 @@ class FlowProcess:
         core = raft.Raft(config, recovered, rng.u64, cluster.time.monotonic())
         self.replica = Replica(core, store, self, cluster.time, snapshots=None, entropy=rng)
         self.orchestrator = Orchestrator(
-            site,
+            environment,
             cluster.capacities[id],
             self.replica.overlay,
             strict=True,
@@ -378,11 +378,11 @@ class FlowProcess:
         self._host.submissions.role_changed()
         self._host.lease.role_changed()
         if leads:
-            self.replica.read(StateRead(lambda: None, self._begin_term, lambda error: None))
+            self.replica.read(StateRead(lambda: None, self._start_term, lambda error: None))
 
-    def _begin_term(self, _: None) -> None:
+    def _start_term(self, _: None) -> None:
         if self.replica.is_leader:
-            self.orchestrator.begin_term()
+            self.orchestrator.start_term()
             self._host.grantor.start_term()
 
     # Orchestrator orders
@@ -391,7 +391,7 @@ class FlowProcess:
         # As in production, an attempt starts after the events that led to it were reported.
         for order in sorted(orders, key=lambda order: not isinstance(order, Happened)):
             match order:
-                case BeginAttempt(assignment):
+                case RunAttempt(assignment):
                     self.cluster.worker.start(self, assignment)
                 case StopAttempt(key, token):
                     self.cluster.worker.stop(self, key, token)

@@ -76,7 +76,7 @@ class RunRecording:
     """The recorded history of a run, keyed by step path.
 
     `arrived_at` is the wall time in milliseconds before any queueing. `results` holds the JSON results that a replay
-    does not recompute. `given` and `excluded` are those of `StartRun`.
+    does not recompute. `reused` and `excluded` are those of `StartRun`.
     """
 
     view: RunView
@@ -85,7 +85,7 @@ class RunRecording:
     answers: Mapping[str, KnownOutcome]
     operations: tuple[RecordedOperation, ...] = ()
     results: Mapping[str, bytes] = Factory(dict)
-    given: tuple[tuple[int, bytes], ...] = ()
+    reused: tuple[tuple[int, bytes], ...] = ()
     excluded: tuple[int, ...] = ()
     slots: tuple[tuple[str, int], ...] = ()
 
@@ -193,7 +193,7 @@ def _scene_of(recording: RunRecording) -> Scenario:
     scene = prepare_scenario(plan, simulation, setup)
     epoch_ms = view.started_at - LEAD_MS - scene.cluster.at_us // 1000
     (first,) = scene.starts
-    command = replace(first.command, run_id=view.run_id, given=recording.given, excluded=recording.excluded)
+    command = replace(first.command, run_id=view.run_id, reused=recording.reused, excluded=recording.excluded)
     return evolve(
         scene,
         cluster=evolve(scene.cluster, setup=evolve(setup, epoch_ms=epoch_ms)),

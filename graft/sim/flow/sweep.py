@@ -193,7 +193,7 @@ class FlowSimulator:
         return gaps + [
             f"no run satisfied: {invariant.text}"
             for invariant in simulation.invariants
-            if invariant.moment == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
+            if invariant.kind == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
         ]
 
     def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
@@ -237,7 +237,7 @@ class SweepFinding:
 
     finding: Finding
     first: FlowTrial
-    struck: tuple[str, ...]
+    injected: tuple[str, ...]
     runs: int = 1
 
 
@@ -256,7 +256,7 @@ class FlowSweep:
     seeds: int = 0
     seconds: float = 0.0
     events: int = 0
-    found: dict[tuple[str, str], SweepFinding] = Factory(dict)
+    findings: dict[tuple[str, str], SweepFinding] = Factory(dict)
     fired: Counter[str] = Factory(Counter)
     statuses: Counter[str] = Factory(Counter)
     helped: Counter[str] = Factory(Counter)
@@ -292,12 +292,12 @@ class FlowSweep:
             self.first_with.setdefault(symptom, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
-            if (known := self.found.get(finding.key)) is not None:
+            if (known := self.findings.get(finding.key)) is not None:
                 known.runs += 1
                 if known.first.variant is not None and result.trial.variant is None:  # the variant is not the cause
-                    known.finding, known.first, known.struck = finding, result.trial, result.struck
+                    known.finding, known.first, known.injected = finding, result.trial, result.struck
             else:
-                self.found[finding.key] = SweepFinding(finding, result.trial, result.struck)
+                self.findings[finding.key] = SweepFinding(finding, result.trial, result.struck)
 
 
 def run_seeds(simulator: FlowSimulator, seeds: Iterable[int], jobs: int) -> Generator[FlowResult]:

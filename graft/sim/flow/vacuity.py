@@ -161,11 +161,11 @@ class Witness:
 @lru_cache(maxsize=1024)
 def witnesses(invariant: FlowInvariant) -> tuple[Witness, ...]:
     """Return the witnesses of an invariant. `eventually` and `sometimes` fail by themselves if nothing happens."""
-    if invariant.moment not in ("always", "at_end"):
+    if invariant.kind not in ("always", "at_end"):
         return ()
     conditions = {absence: tree for claim in conjuncts(invariant.tree) for tree, absence in _conditions(claim)}
     return tuple(
-        Witness(f"{invariant.moment} {invariant.text}: {absence}", compile_tree(tree), absence)
+        Witness(f"{invariant.kind} {invariant.text}: {absence}", compile_tree(tree), absence)
         for absence, tree in conditions.items()
     )
 

@@ -488,7 +488,7 @@ class Variants:
             return False
         if is_observable and not _is_met(goal, result.coverage):
             return False
-        cost = result.course.moments / max(self._baseline.course.moments, SMALL_RUN)
+        cost = result.course.point_count / max(self._baseline.course.point_count, SMALL_RUN)
         period = max(1, round(3 * (cost - 1)))  # adds about a third to the mean cost of its seeds
         self.runs[variant.name] = VariantRun(evolve(variant, fails=is_deliberate), result.course, period)
         self._reached.append((lasting, result.coverage))

@@ -230,7 +230,7 @@ class FlowWorld:
         )
         self.fired, self.injected = Counter[str](), list[str]()
         self.runs = [SimulatedRun(start) for start in (trial.variant or scenario).starts]
-        self.asked: list[str] = []
+        self.prompted: list[str] = []
         self._failed = set[str]()  # steps whose failure is already in the trace
         self._jobs: dict[str, None] = {}  # the paths of external steps
         self._backing_off = set[str]()
@@ -238,18 +238,18 @@ class FlowWorld:
         self._coverage = CoverageRecorder(scenario.planned)
         self._symptoms = SymptomLog(scenario.gated)
         self._regions = RegionFaults(self)
-        self.moments = 0
+        self.point_count = 0
         self.started_us = founded.at_us
         self.is_finished = False
         self._active_faults = 0  # triggered but not yet reverted
-        self._faults: dict[int, list[Fault]] = {fault.moment: [] for fault in trial.faults}
+        self._faults: dict[int, list[Fault]] = {fault.point: [] for fault in trial.faults}
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
         self._operations = Counter[tuple[str, str]]()
         for fault in trial.faults:
-            if fault.act:
-                self._before[fault.member, fault.act] = fault
+            if fault.operation:
+                self._before[fault.member, fault.operation] = fault
             elif trial.takes(fault.name) and not fault.step:
-                self._faults[fault.moment].append(fault)
+                self._faults[fault.point].append(fault)
 
     @property
     def latest(self) -> SimulatedRun:
@@ -276,10 +276,10 @@ class FlowWorld:
     # Faults
 
     def _injection_point(self, member: str) -> None:
-        for fault in self._faults.get(self.moments, ()):
+        for fault in self._faults.get(self.point_count, ()):
             self._active_faults += 1
             self.cluster.heap.after(fault.delay_us, self._inject, fault, member)
-        self.moments += 1
+        self.point_count += 1
 
     def _before_operation(self, member: str, operation: str) -> None:
         """Count a member operation, and crash the member if a fault targets it."""
@@ -396,7 +396,7 @@ class FlowWorld:
             if status == "timed_out" and (deadline := self._deadline_of(path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
-            if path in self.asked:
+            if path in self.prompted:
                 self._symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
                 self._step_waiting(process, (report.run, scope, ordinal), path, reason)
@@ -404,14 +404,14 @@ class FlowWorld:
                 self.log(f"`{path}` was lost with its member and is requeued")
             elif status == "backing_off":
                 self.log(f"`{path}` will be retried")
-            elif status == "succeeded" and path in self.asked:
+            elif status == "succeeded" and path in self.prompted:
                 outcome = "times out and uses its default" if self._symptoms.has_expired(path) else "is answered"
                 self.log(f"`{path}` {outcome}")
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
 
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
-        self.asked.append(path)
+        self.prompted.append(path)
         self.log(f"`{path}` waits for an answer: {reason}")
         failure, fault = self._failure_for(path, 1)
         if failure:
@@ -650,9 +650,9 @@ class FlowWorld:
             fired=self.fired,
             struck=tuple(dict.fromkeys(self.injected)),
             course=RunProfile(
-                self.moments,
+                self.point_count,
                 tuple(effects.attempt_counts),
-                tuple(self.asked),
+                tuple(self.prompted),
                 dict(self._operations),
                 tuple(self._jobs),
             ),

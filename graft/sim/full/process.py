@@ -31,7 +31,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.errors import GraftError, Rejected, StorageError, StoreCorrupt, Unreachable
 from graft.ids import StepKey
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.member.cluster.files import FileExchange
 from graft.member.cluster.member import ClusterMember
 from graft.member.server import lifecycle
@@ -208,7 +208,7 @@ class TrioProcess:
             lease_reads=settings.lease_reads,
         )
         founders = () if store.hard_state() is None else self.cluster.founders  # an empty disk must join
-        site = MemberEnvironment(
+        environment = MemberEnvironment(
             Founding(id, founders, version=CLUSTER_VERSION),
             store,
             _ThreadClock(self, threads),
@@ -220,8 +220,8 @@ class TrioProcess:
             flow_clock=self.cluster.clocks[id],
             process_tag="",
         )
-        offer, observer = evolve(self.cluster.capacities[id], address=id), _Observer(self)
-        make = partial(ClusterMember, site, offer, observer=observer, strict=True)
+        capacity, observer = evolve(self.cluster.capacities[id], address=id), _Observer(self)
+        make = partial(ClusterMember, environment, capacity, observer=observer, strict=True)
         self.member = self._context.run(make)
         store.disk = self.disk.take
         self._observe_applies()
@@ -434,11 +434,11 @@ class TrioProcess:
                 cluster.trace.add((cluster.heap.now_us, self.id, message.target, type(message).__name__))
                 cluster.send(self.id, message.target, message)
 
-    def _written(self, turn: Turn) -> None:
+    def _written(self, batch: WriteBatch) -> None:
         self.monitor.written()
-        if self.tears_next_write and turn.entries:
+        if self.tears_next_write and batch.entries:
             self.tears_next_write = False
-            self.store.rot(turn.entries[-1].index)
+            self.store.rot(batch.entries[-1].index)
             self.cluster.power_off(self)
 
     # Steps

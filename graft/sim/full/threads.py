@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import outcome
 import trio
 
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.sim.heap import MICRO, Heap
 from graft.sim.rng import SplitMix
 
@@ -109,7 +109,7 @@ class SlowDisk:
         threads: SimulatedThreads,
         rng: SplitMix,
         mean_us: int,
-        written: Callable[[Turn], None],
+        written: Callable[[WriteBatch], None],
         block_process: Callable[[int], None] = lambda us: None,
     ) -> None:
         self._threads, self._rng, self._mean_us, self._written = threads, rng, mean_us, written
@@ -117,14 +117,14 @@ class SlowDisk:
         self._in_flight: dict[int, Callable[[], None]] = {}
         self._number = 0
 
-    def take(self, turn: Turn, write: Callable[[], None]) -> None:
+    def take(self, batch: WriteBatch, write: Callable[[], None]) -> None:
         self._number = number = self._number + 1
         self._in_flight[number] = write
 
         def land() -> None:
             if self._in_flight.pop(number, None) is not None:  # otherwise it crashed first
                 write()
-                self._written(turn)
+                self._written(batch)
 
         us = min(LONGEST_US, self._rng.exponential(self._mean_us + self.slow_us))
         if not self._threads.wait(us, land):

@@ -26,7 +26,7 @@ class _Request:
     command: bytes | None  # None for a read
     attempts: int = 0
     open: int = 0  # attempts that were not rejected
-    asked: str | None = None  # the most recent target
+    last_target: str | None = None  # the most recent target
     over: bool = False
 
 
@@ -93,9 +93,9 @@ class SimulatedClient:
         if target is None or target not in running or request.attempts > 1 or self.rng.chance(250):
             target = self.rng.choice(running) if running else None
         if target is not None:
-            if request.asked not in (None, target.id):
+            if request.last_target not in (None, target.id):
                 world.fired["client.elsewhere"] += 1
-            request.asked = target.id
+            request.last_target = target.id
             self._send(request, target)
             if self.rng.chance(plan.duplicated):
                 world.fired["client.duplicate"] += 1

@@ -117,7 +117,7 @@ class SimulationPlan:
         if "rates" in values:
             values["rates"] = asdict(self.rates)
         if "faults" in values:
-            values["faults"] = [[f.kind, f.delay_us, f.for_us, f.dice] for f in self.faults]
+            values["faults"] = [[f.kind, f.delay_us, f.for_us, f.seed] for f in self.faults]
         return json.dumps(values, separators=(",", ":"))
 
 

@@ -218,7 +218,7 @@ class ShadowState:
             if entry.index != self.last + 1:
                 raise Violation("S2", f"{self.identity} appends {entry.index} after {self.last}")
             if entry.kind == EntryKind.CONFIGURATION and self.leading and entry.term == self.term:
-                self._begin_configuration(entry)
+                self._start_configuration(entry)
             self.ledger.record_entry(entry, self.term_at(entry.index - 1) or 0)
             self.terms.append(entry.term)
         for entry in effect.repaired:
@@ -239,7 +239,7 @@ class ShadowState:
             raise Violation("S15", f"{self.identity} truncates at {index}, within its commit index {self.commit}")
         del self.terms[index - self.first :]
 
-    def _begin_configuration(self, entry: Entry) -> None:
+    def _start_configuration(self, entry: Entry) -> None:
         index, _ = self.configurations[-1]
         if index > self.commit:
             raise Violation(

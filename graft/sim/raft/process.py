@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from graft.errors import StorageError
-from graft.interfaces import Turn
+from graft.interfaces import WriteBatch
 from graft.raft import Config, Raft
 from graft.raft import effects as fx
 from graft.raft import events as ev
@@ -144,14 +144,14 @@ class SimulatedProcess:
         for transaction in unwritten.values():
             self._cut_off(transaction.batch)
 
-    def _cut_off(self, turn: Turn) -> None:
+    def _cut_off(self, batch: WriteBatch) -> None:
         roll, image = self.rng.below(1000), self.image
         if roll < 500 or self.disk.faults.full:
             self.fired["disk.unsynced_lost"] += 1
             return
         before = image.last
-        image.commit(turn)
-        new = [entry.index for entry in turn.entries]
+        image.commit(batch)
+        new = [entry.index for entry in batch.entries]
         # A torn entry looks like a corrupted acknowledged one, so it counts against the disk failure budget.
         if roll < 500 + self.plan.torn and new and before <= image.last and self.context.can_lose(self.id):
             image.tear(self.rng.choice(new))
@@ -268,7 +268,7 @@ class SimulatedProcess:
             self.call_later(self.rng.below(self.plan.apply_us), self._apply)
         for lane in (replica.log_lane, replica.state_lane):
             if lane.is_free and lane.is_due:
-                self._begin_write(lane)
+                self._start_write(lane)
         if replica.overlay and not self._collects_soon:
             self._collects_soon = True
             self.call_later(self.rng.between(10_000, 60_000), self._collect)
@@ -328,7 +328,7 @@ class SimulatedProcess:
 
     # Disk writes
 
-    def _begin_write(self, lane: Lane) -> None:
+    def _start_write(self, lane: Lane) -> None:
         transaction = lane.begin()
         if transaction is not None:
             self.unwritten[lane] = transaction
@@ -351,7 +351,7 @@ class SimulatedProcess:
             if lane.full is None:
                 self._execute(())
             else:
-                self.call_later(DISK_FULL_RETRY_US, self._begin_write, lane)
+                self.call_later(DISK_FULL_RETRY_US, self._start_write, lane)
             return
         self.observer.synced(transaction.ticket)
         self.maybe_crash("sync")

@@ -46,10 +46,10 @@ def draw_regional(seed: int) -> SimulationPlan:
     at_us = rng.between(SECOND, 6 * SECOND)
     if seed % 2:
         standbys = rng.choice((1, 3))
-        fault = Fault("region.failover", at_us, dice=seed)
+        fault = Fault("region.failover", at_us, seed=seed)
         plan = evolve(plan, standbys=standbys, regions="EEE" + "W" * standbys, faults=(fault,))
     else:
-        fault = Fault("region.loss", at_us, dice=seed // 2)
+        fault = Fault("region.loss", at_us, seed=seed // 2)
         plan = evolve(plan, voters=5, regions="EEWWC", preferred=rng.choice(("", "E", "C")), faults=(fault,))
     for kind in rng.sample(BACKGROUND, rng.below(4)):
         plan = add_faults(plan, kind, rng.between(1, 3))

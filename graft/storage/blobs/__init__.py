@@ -3,8 +3,10 @@
 These are separate from `graft.storage` because step processes store artifacts without opening any other store.
 """
 
-from graft.storage.blobs.common import PIECE
+from graft.storage.blobs.common import BLOB_CHUNK_BYTES
 from graft.storage.blobs.directory import BlobDirectory
 from graft.storage.blobs.memory import MemoryBlobs
 
-__all__ = ["PIECE", "BlobDirectory", "MemoryBlobs"]
+__all__ = ["BLOB_CHUNK_BYTES", "PIECE", "BlobDirectory", "MemoryBlobs"]
+
+PIECE = BLOB_CHUNK_BYTES  # the released name

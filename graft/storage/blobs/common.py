@@ -8,7 +8,7 @@ from typing import Final
 
 from graft.errors import StoreCorrupt
 
-PIECE: Final = 1 << 20  # bytes
+BLOB_CHUNK_BYTES: Final = 1 << 20  # bytes
 RECOVERY_HINT: Final = (
     "restore it with `graft restore BACKUP DIR --files`, or recreate it with `graft retry RUN --from STEP`"
 )

@@ -33,7 +33,7 @@ from graft.plan.artifacts import HASH
 from graft.platform.disks import clone_file, sync_data, sync_file
 from graft.platform.files import DISK_FULL_ERRNOS, sync_directory
 from graft.security.keys.file_keys import file_key
-from graft.storage.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
+from graft.storage.blobs.common import BLOB_CHUNK_BYTES, RECOVERY_HINT, Pins, check_content
 
 if TYPE_CHECKING:
     from graft.storage.blobs.encryption import BlobCipher
@@ -97,7 +97,7 @@ class BlobDirectory:
                 with self._translate_errors(), open(entry.path, "rb", opener=_open_nofollow) as file:
                     if self._cipher.has_encrypted(file):
                         continue
-                    if self.put(iter(partial(file.read, PIECE), b"")).sha256 != entry.name:
+                    if self.put(iter(partial(file.read, BLOB_CHUNK_BYTES), b"")).sha256 != entry.name:
                         os.unlink(entry.path)
 
     def _finish(self, descriptor: int, name: str, sha256: str) -> None:
@@ -139,7 +139,7 @@ class BlobDirectory:
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
         with self._translate_errors(), self.open(sha256) as file:
             file.seek(min(offset, file.seek(0, os.SEEK_END)))
-            while chunk := file.read(PIECE):
+            while chunk := file.read(BLOB_CHUNK_BYTES):
                 yield chunk
 
     def touch(self, sha256: str) -> None:
@@ -156,9 +156,9 @@ class BlobDirectory:
             open(place, "xb") as copy,
         ):
             if self._cipher is not None or not clone_file(source.fileno(), copy.fileno()):
-                shutil.copyfileobj(source, copy, PIECE)
+                shutil.copyfileobj(source, copy, BLOB_CHUNK_BYTES)
 
-    def new_place(self, name: str) -> Path:
+    def new_path(self, name: str) -> Path:
         """Return a path for a step's private copy, in a new directory that the caller must remove."""
         with self._translate_errors():
             handed = self.directory / COPIES_DIRECTORY
@@ -260,8 +260,8 @@ class BlobWriter:
                 if self._encryptor is None:
                     _write(self._descriptor, chunk)
                 else:
-                    for start in range(0, len(chunk), PIECE):  # a chunk may be a whole array
-                        _write(self._descriptor, self._encryptor.update(bytes(chunk[start : start + PIECE])))
+                    for start in range(0, len(chunk), BLOB_CHUNK_BYTES):  # a chunk may be a whole array
+                        _write(self._descriptor, self._encryptor.update(bytes(chunk[start : start + BLOB_CHUNK_BYTES])))
                 if len(chunk) >= EARLY_SYNC_BYTES:
                     sync_data(self._descriptor)
         finally:

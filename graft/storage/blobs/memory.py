@@ -9,7 +9,7 @@ from pathlib import Path
 
 from graft.errors import StoreCorrupt
 from graft.interfaces import Blob
-from graft.storage.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
+from graft.storage.blobs.common import BLOB_CHUNK_BYTES, RECOVERY_HINT, Pins, check_content
 
 
 class MemoryBlobs:
@@ -37,8 +37,8 @@ class MemoryBlobs:
 
     def read(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
         data = self._get(sha256)
-        for start in range(offset, len(data), PIECE):
-            yield data[start : start + PIECE]
+        for start in range(offset, len(data), BLOB_CHUNK_BYTES):
+            yield data[start : start + BLOB_CHUNK_BYTES]
 
     def hand_out(self, sha256: str, place: Path) -> None:
         place.write_bytes(self._get(sha256))

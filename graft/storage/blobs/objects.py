@@ -40,7 +40,7 @@ from graft.interfaces import Blob, BlobStore
 from graft.plan.artifacts import HASH
 from graft.platform.disks import sync_file
 from graft.platform.files import sync_directory
-from graft.storage.blobs.common import PIECE, RECOVERY_HINT, Pins, check_content
+from graft.storage.blobs.common import BLOB_CHUNK_BYTES, RECOVERY_HINT, Pins, check_content
 
 TIMEOUT: Final = "5m"  # per request; the default of 30 s is too short for parallel parts on a slow link
 PREFIXES: Final = {"s3": "AWS", "gs": "GOOGLE", "az": "AZURE"}
@@ -358,7 +358,7 @@ class ObjectBlobs:
                 file.write(chunk)
             part = max(PART_BYTES, file.tell() // MAX_PARTS + 1)
             file.seek(0)
-            return self._put(iter(lambda: file.read(PIECE), b""), digest.hexdigest(), part)
+            return self._put(iter(lambda: file.read(BLOB_CHUNK_BYTES), b""), digest.hexdigest(), part)
 
     def _put(self, pieces: Iterable[bytes], sha256: str, part: int = PART_BYTES) -> Blob:
         import obstore
@@ -421,7 +421,7 @@ class ObjectBlobs:
 
         with self._cipher().open(seekable_file(partial(self._download, copy), copy.size)) as file:
             file.seek(min(offset, copy.size))
-            yield from iter(partial(file.read, PIECE), b"")
+            yield from iter(partial(file.read, BLOB_CHUNK_BYTES), b"")
 
     def _download(self, copy: _Copy, offset: int) -> Iterator[bytes]:
         import obstore
@@ -433,8 +433,8 @@ class ObjectBlobs:
                     data = memoryview(obstore.get_range(self._store, copy.name, start=offset, end=end))
                 except FileNotFoundError:
                     raise _CopyDeleted from None
-            for start in range(0, len(data), PIECE):
-                yield bytes(data[start : start + PIECE])
+            for start in range(0, len(data), BLOB_CHUNK_BYTES):
+                yield bytes(data[start : start + BLOB_CHUNK_BYTES])
             offset += len(data)
 
     def hand_out(self, sha256: str, place: Path) -> None:

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from graft.api.access import SECRET_PREFIX, TokenView, token_id
-from graft.web.auth.site import SAFE_METHODS, Site
+from graft.web.auth.origins import SAFE_METHODS, OriginPolicy
 from graft.web.backend import Caller
 
 FindToken = Callable[[str, bool], Awaitable[TokenView | None]]
@@ -34,7 +34,7 @@ class Identity:
 class Access(Protocol):
     """The authentication policy of a server."""
 
-    site: Site
+    origins: OriginPolicy
 
     def root_path(self, path: str) -> str | None:
         """Return the prefix under which the application serves `path`, or None if it does not."""

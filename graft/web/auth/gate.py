@@ -15,7 +15,7 @@ from graft.errors import GraftError, Rejected
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.transport.rate_limits import RateLimiter
 from graft.web.auth.access import Access, Identity, bearer_token, matches_secret
-from graft.web.auth.site import SAFE_METHODS
+from graft.web.auth.origins import SAFE_METHODS
 from graft.web.backend import Caller
 from graft.web.problems import HttpError, not_found, problem_response
 
@@ -97,8 +97,8 @@ class Gate:
 
     async def _admit(self, request: Request) -> Identity | None:
         """Check a request, set its `root_path`, and return its caller. Pages and assets need none."""
-        self.access.site.check_host(request)
-        self.access.site.check_origin(request)
+        self.access.origins.check_host(request)
+        self.access.origins.check_origin(request)
         path = request.scope["path"]
         if (root := self.access.root_path(path)) is None:
             raise not_found("page not found", hint="use the full URL that `graft ui` printed")

@@ -18,7 +18,7 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.system import user_name
 from graft.security.grants import grant_in
 from graft.web.auth.access import FindToken, Identity, bearer_token, matches_secret, token_identity, verify_secret
-from graft.web.auth.site import Site
+from graft.web.auth.origins import OriginPolicy
 from graft.web.backend import Caller
 from graft.web.routing import PREFIX
 
@@ -49,7 +49,7 @@ class LocalAccess:
         self._viewer = Identity(Caller("", frozenset({grant_in(namespace, "viewer")})))
         self._owner, self._find_token = Caller(user or user_name(), frozenset({"operator"})), find_token
         self._shared_root, self._owner_root = f"/{token_urlsafe(16)}", f"/{token_urlsafe(16)}"
-        self.site = Site(tuple(hosts), "pass it to `graft ui --allow-host`", shared_root=self._shared_root)
+        self.origins = OriginPolicy(tuple(hosts), "pass it to `graft ui --allow-host`", shared_root=self._shared_root)
         self._code, self._session = token_urlsafe(16), ""
         self.shared_path = f"{self._shared_root}/"
         self.owner_path = f"{self._owner_root}{PREFIX}/session/owner?code={self._code}"
@@ -75,13 +75,13 @@ class LocalAccess:
         if not (is_link and matches_secret(code, self._code)):
             return self._is_owner(request)
         self._code, self._session = "", token_urlsafe(32)
-        self.site.set_cookie(request, response, COOKIE, self._session, None)
+        self.origins.set_cookie(request, response, COOKIE, self._session, None)
         return True
 
     async def sign_out(self, request: Request, response: Response) -> None:
         self._session = ""
-        self.site.delete_cookie(request, response, COOKIE)
+        self.origins.delete_cookie(request, response, COOKIE)
 
     def _is_owner(self, request: Request) -> bool:
-        has_cookie = matches_secret(self.site.cookie(request, COOKIE), self._session)
+        has_cookie = matches_secret(self.origins.cookie(request, COOKIE), self._session)
         return has_cookie and request.scope["root_path"] == self._owner_root

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from graft.api.access import TokenView
 from graft.web.auth.access import Identity, bearer_token, token_identity, verify_secret
 from graft.web.auth.oidc import OidcProvider
-from graft.web.auth.site import Site
+from graft.web.auth.origins import OriginPolicy
 
 if TYPE_CHECKING:
     from graft.config.settings import WebSettings
@@ -29,7 +29,7 @@ class MemberAccess:
     def __init__(self, service: LocalService, settings: WebSettings) -> None:
         self._service, self._session_seconds = service, settings.session_lifetime
         hint = "set `web.address`, or add the name to `web.allowed_hosts`"
-        self.site = Site((settings.listen, *settings.allowed_hosts), hint, settings.address)
+        self.origins = OriginPolicy((settings.listen, *settings.allowed_hosts), hint, settings.address)
         self.provider = OidcProvider(settings.oidc) if settings.oidc.issuer else None
 
     def root_path(self, path: str) -> str:
@@ -37,7 +37,7 @@ class MemberAccess:
 
     async def identify(self, request: Request) -> Identity | None:
         secret = bearer_token(request)
-        session = "" if secret else self.site.cookie(request, COOKIE)
+        session = "" if secret else self.origins.cookie(request, COOKIE)
         token = await verify_secret(self.find_token, request, secret or session, is_session=bool(session))
         return None if token is None else token_identity(token, session)
 
@@ -60,13 +60,15 @@ class MemberAccess:
         issued = await self._service.token_operations.open_session(user, roles, self._session_seconds, parent, alias)
         await self._end_session(request)
         seconds = (issued.token.expires_at - issued.token.created_at) // 1000
-        self.site.set_cookie(request, response, COOKIE, issued.secret, seconds)
+        self.origins.set_cookie(request, response, COOKIE, issued.secret, seconds)
         return token_identity(issued.token, issued.secret)
 
     async def sign_out(self, request: Request, response: Response) -> None:
         await self._end_session(request)
-        self.site.delete_cookie(request, response, COOKIE)
+        self.origins.delete_cookie(request, response, COOKIE)
 
     async def _end_session(self, request: Request) -> None:
-        if session := await verify_secret(self.find_token, request, self.site.cookie(request, COOKIE), is_session=True):
+        if session := await verify_secret(
+            self.find_token, request, self.origins.cookie(request, COOKIE), is_session=True
+        ):
             await self._service.token_operations.revoke([session.id], session.user)

@@ -14,7 +14,7 @@ from graft.api import operations
 from graft.api.protocol import RunReader, Service
 from graft.app.analysis.retry_preview import RetryPreview, preview_retry
 from graft.errors import GraftError
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 from graft.web.problems import Problem, to_problem
 from graft.web.records import ReasonRequest
 from graft.web.routing import Route
@@ -121,7 +121,7 @@ async def get_retry_preview(reader: RunReader, run_id: str, path: StepPath | Non
 async def retry_run(service: Service, run_id: str, body: TargetRequest) -> None:
     """Retry the unsuccessful steps of a run. With `path`, also rerun that step and those that depend on it."""
     run = await service.summary(run_id)
-    if run.status not in FINAL and run.paused not in ("", PERSON):
+    if run.status not in FINAL and run.paused not in ("", MANUAL):
         await preview_retry(service, run_id, body.path)  # resume it only if there is something to retry
         await service.submit(operations.Resume(run_id))
     await service.submit(operations.Retry(run_id, body.path, body.reason))

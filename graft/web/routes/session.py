@@ -136,7 +136,7 @@ async def _redirect_to_provider(call: Call, login: Login, next_page: str) -> Res
         return _failure(call, error)
     page = quote(next_page, safe="")
     cookie = f"{login.verifier}.{page if len(page) <= MAX_PAGE_LENGTH else ''}"
-    access.site.set_cookie(call.request, response, LOGIN_COOKIE, cookie, LOGIN_SECONDS)
+    access.origins.set_cookie(call.request, response, LOGIN_COOKIE, cookie, LOGIN_SECONDS)
     return response
 
 
@@ -144,7 +144,7 @@ async def finish_oidc_login(call: Call) -> Response:
     """Complete a login. Register this URL with the provider as the redirect URI."""
     (access, provider), query = _oidc(call), call.request.query_params
     call.request.scope[GATE].count_sign_in(call.request)
-    verifier, _, page = access.site.cookie(call.request, LOGIN_COOKIE).partition(".")
+    verifier, _, page = access.origins.cookie(call.request, LOGIN_COOKIE).partition(".")
     login = Login(_redirect_uri(call, access), verifier)
     try:
         if not (verifier and matches_secret(query.get("state", ""), login.state)):
@@ -160,7 +160,7 @@ async def finish_oidc_login(call: Call) -> Response:
     except Denied as error:
         return _failure(call, error)
     response = _redirect(call, unquote(page))
-    access.site.delete_cookie(call.request, response, LOGIN_COOKIE)
+    access.origins.delete_cookie(call.request, response, LOGIN_COOKIE)
     identity = await access.sign_in(call.request, response, caller.user, caller.roles, alias=caller.alias)
     await _record_sign_in(call, identity)
     return response
@@ -182,7 +182,7 @@ def _oidc(call: Call) -> tuple[MemberAccess, OidcProvider]:
 
 
 def _redirect_uri(call: Call, access: Access) -> str:
-    return access.site.origin(call.request) + PREFIX + CALLBACK
+    return access.origins.origin(call.request) + PREFIX + CALLBACK
 
 
 def _redirect(call: Call, page: str) -> Response:

@@ -76,7 +76,7 @@ _SUPERSEDED_BY: Final[dict[Kind, tuple[Kind, ...]]] = {
 
 
 @define(eq=False)
-class Holder:
+class AccessOwner:
     """A project module, or a task that was sent by value, with the file accesses that its variables may reflect."""
 
     base: str  # the directory of the flow that loaded it, ending in "/"
@@ -87,7 +87,7 @@ class Holder:
     is_hidden: bool | None = None  # reading the source does not reveal that it is imported
 
 
-modules: Final[dict[str, Holder]] = {}
+modules: Final[dict[str, AccessOwner]] = {}
 """The project modules that steps have imported, by file."""
 
 running: Final[dict[object, Observer]] = {}
@@ -113,7 +113,7 @@ class Observer:
         self.before_access: Callable[[], None] = lambda: None
         self._link_targets: tuple[str, ...] = ()  # of the project's links that the step resolved; each ends in "/"
 
-    def record(self, kind: Kind, name: str, importing: Holder | None = None) -> None:
+    def record(self, kind: Kind, name: str, importing: AccessOwner | None = None) -> None:
         """Record an access, as that of a module if one is being imported."""
         before, parent, after = name.rpartition(f"{os.pardir}/")  # `abspath` would skip a link before ".."
         path = os.path.abspath(os.path.join(os.path.realpath(before + parent), f"./{after}") if parent else name)
@@ -326,8 +326,8 @@ def _on_execute(frame: FrameType, code: Any) -> None:
         if observer.pid != os.getpid():
             observer.record("read", file)
         # Functions from an earlier import may still be in use, so its accesses remain.
-        holder = modules.setdefault(file, Holder(observer.roots[0], _caller(frame), {("read", file): state}))
-        holder.variables = None
+        owner = modules.setdefault(file, AccessOwner(observer.roots[0], _caller(frame), {("read", file): state}))
+        owner.variables = None
         if not file.startswith(observer.roots + _package_directories):
             _package_directories += (os.path.join(os.path.dirname(file), ""),)
 

@@ -30,7 +30,7 @@ from graft.usercode.loaded_modules import unload_modules
 from graft.usercode.source_tracking import is_project_code, loaded_sources, modules_in
 from graft.worker.cache.accesses import (
     Accesses,
-    Holder,
+    AccessOwner,
     Observer,
     has_tree_changed,
     install_hooks,
@@ -103,7 +103,7 @@ if TYPE_CHECKING:
 
 MAX_UNEXAMINED: Final = 100_000  # accesses
 
-_tasks: Final[WeakKeyDictionary[Any, Holder]] = WeakKeyDictionary()  # those sent by value
+_tasks: Final[WeakKeyDictionary[Any, AccessOwner]] = WeakKeyDictionary()  # those sent by value
 _unexamined: Final[Accesses] = {}  # of the steps that finished since the modules were last examined
 _lock: Final = threading.Lock()
 _bundle = ""  # the latest
@@ -141,17 +141,17 @@ def _mark_unobserved_modules() -> None:
     for name, file in modules_in("").items():
         if name not in _preloaded and is_project_module(file):
             base = max((f"{base}/" for base in loaded_sources if file.startswith(f"{base}/")), key=len, default="/")
-            modules[file] = Holder(base, None, {("read", file): ()})
+            modules[file] = AccessOwner(base, None, {("read", file): ()})
 
 
 def watch_variables(step: PythonStep, function: PythonFunction) -> None:
     """Watch the variables of newly imported modules, and those of a task that was sent by value."""
-    if _unexamined and any(holder.variables is None for holder in list(modules.values())):
+    if _unexamined and any(owner.variables is None for owner in list(modules.values())):
         _examine()  # so that the new modules do not inherit what earlier steps read
     _find_variables()
     if is_by_value(function.target):
         with suppress(TypeError):  # it cannot be referenced weakly
-            _tasks.setdefault(function.function, Holder(running[step].roots[0], None, {}))
+            _tasks.setdefault(function.function, AccessOwner(running[step].roots[0], None, {}))
 
 
 def _stop_observing(step: PythonStep) -> None:
@@ -177,26 +177,26 @@ def _roots(base: Path, directory: str, is_bundled: bool) -> tuple[str, ...]:
 
 
 def _find_variables() -> None:
-    if new := {file: holder for file, holder in list(modules.items()) if holder.variables is None}:
+    if new := {file: owner for file, owner in list(modules.items()) if owner.variables is None}:
         loaded = (getattr(module, "__dict__", {}) for module in list(sys.modules.values()))
         by_file = {str(variables.get("__file__")): variables for variables in loaded}
-        for file, holder in new.items():
-            holder.variables = by_file.get(file, {})
+        for file, owner in new.items():
+            owner.variables = by_file.get(file, {})
 
 
-def _holders() -> Iterator[tuple[Holder, dict[str, Any]]]:
+def _owners() -> Iterator[tuple[AccessOwner, dict[str, Any]]]:
     """Yield each holder with its variables."""
     _find_variables()
-    yield from ((holder, holder.variables or {}) for holder in list(modules.values()))
+    yield from ((owner, owner.variables or {}) for owner in list(modules.values()))
     for reference in _tasks.keyrefs():
-        if (function := reference()) is not None and (holder := _tasks.get(function)) is not None:
-            yield holder, {"function": function}
+        if (function := reference()) is not None and (owner := _tasks.get(function)) is not None:
+            yield owner, {"function": function}
 
 
 def _take_first_fingerprints() -> None:
-    for holder, variables in _holders():
-        if holder.fingerprint is None:
-            holder.fingerprint = fingerprint(variables)
+    for owner, variables in _owners():
+        if owner.fingerprint is None:
+            owner.fingerprint = fingerprint(variables)
 
 
 def _examine() -> None:
@@ -205,11 +205,11 @@ def _examine() -> None:
         observers = list(running.values())
         if not (_unexamined or any(observer.accesses for observer in observers)):
             return
-        for holder, variables in _holders():
-            if holder.fingerprint is not None and holder.fingerprint != (now := fingerprint(variables)):
-                holder.fingerprint = now
+        for owner, variables in _owners():
+            if owner.fingerprint is not None and owner.fingerprint != (now := fingerprint(variables)):
+                owner.fingerprint = now
                 for accesses in (_unexamined, *(observer.accesses for observer in observers)):
-                    _merge(holder.accesses, accesses)
+                    _merge(owner.accesses, accesses)
         _unexamined.clear()
 
 
@@ -220,8 +220,8 @@ def _merge(target: Accesses, accesses: Accesses) -> None:
             target.setdefault((kind, path), state)
 
 
-def _is_outdated(holder: Holder) -> bool:
-    for (kind, path), state in holder.accesses.copy().items():
+def _is_outdated(owner: AccessOwner) -> bool:
+    for (kind, path), state in owner.accesses.copy().items():
         if kind in ("read", "list", "link", "database") and state_of(kind, path) != state:
             return True
         if kind == "tree" and has_tree_changed(path, state):
@@ -231,12 +231,12 @@ def _is_outdated(holder: Holder) -> bool:
     return False
 
 
-def _related_modules(base: str) -> dict[str, Holder]:
+def _related_modules(base: str) -> dict[str, AccessOwner]:
     """Return the modules that a flow can reach: all but those in the directories of unrelated flows."""
     return {
-        file: holder
-        for file, holder in list(modules.items())
-        if file.startswith(base) or base.startswith(holder.base) or not file.startswith(holder.base)
+        file: owner
+        for file, owner in list(modules.items())
+        if file.startswith(base) or base.startswith(owner.base) or not file.startswith(owner.base)
     }
 
 
@@ -245,7 +245,7 @@ def unload_if_outdated(step: PythonStep) -> bool:
     _examine()
     base = running[step].roots[0]
     related = _related_modules(base)
-    outdated = [file for file, holder in related.items() if _is_outdated(holder)]
+    outdated = [file for file, owner in related.items() if _is_outdated(owner)]
     if not (
         outdated or _has_unobserved_modules(base[:-1]) or any(_is_outdated(task) for task in list(_tasks.values()))
     ):
@@ -288,23 +288,23 @@ def inherited_accesses(step: PythonStep, function: PythonFunction, known: Sequen
     _examine()
     base, files = running[step].roots[0], set(map(os.path.realpath, known))
     accesses: Accesses = {}
-    for file, holder in _related_modules(base).items():
-        if holder.is_hidden is None:
-            holder.is_hidden = _is_hidden(file, holder)
-        if holder.is_hidden or os.path.realpath(file) in files:
-            _merge(accesses, holder.accesses)
+    for file, owner in _related_modules(base).items():
+        if owner.is_hidden is None:
+            owner.is_hidden = _is_hidden(file, owner)
+        if owner.is_hidden or os.path.realpath(file) in files:
+            _merge(accesses, owner.accesses)
     with suppress(TypeError, KeyError):
         _merge(accesses, _tasks[function.function].accesses)
     return accesses
 
 
-def _is_hidden(file: str, holder: Holder) -> bool:
+def _is_hidden(file: str, owner: AccessOwner) -> bool:
     """Return whether reading the source misses the import of a module. Only its first import is observable."""
     from graft.worker.cache.imported_modules import import_roots, module_files, with_imports
 
-    roots = import_roots([Path(holder.base)])
-    if holder.importer is None:
-        source_files = list(module_files(str((holder.variables or {}).get("__name__", "")), roots))
+    roots = import_roots([Path(owner.base)])
+    if owner.importer is None:
+        source_files = list(module_files(str((owner.variables or {}).get("__name__", "")), roots))
     else:
-        source_files = with_imports([Path(holder.importer)], roots) if holder.importer in modules else []
+        source_files = with_imports([Path(owner.importer)], roots) if owner.importer in modules else []
     return os.path.realpath(file) not in map(os.path.realpath, source_files)

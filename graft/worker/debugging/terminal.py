@@ -57,13 +57,13 @@ class Terminal:
 
     def __init__(self, is_stopped: Callable[[], bool]) -> None:
         self._is_stopped = is_stopped
-        self._offer = os.environ.get(TERMINAL, "").split(":", 2)
+        self._terminal_spec = os.environ.get(TERMINAL, "").split(":", 2)
         self._device: int | None = None  # open while it is locked
 
     @property
     def is_available(self) -> bool:
         """True while the process that offered the terminal is alive and in the foreground."""
-        match self._offer:
+        match self._terminal_spec:
             case [pid, started, path] if pid.isdecimal() and str(start_time(int(pid))) == started:
                 return os.access(path, os.R_OK | os.W_OK) and is_foreground(int(pid))
         return False
@@ -76,7 +76,7 @@ class Terminal:
         """Wait for exclusive use of the terminal. Check `is_acquired` afterwards."""
         global handovers
         try:
-            device = _open(self._offer[2])
+            device = _open(self._terminal_spec[2])
         except OSError:
             return
         while not self._is_stopped() and self.is_available:
@@ -104,7 +104,7 @@ class Terminal:
         if self._device is None:
             return ""
         with suppress(OSError), _selector(self._device) as selector:
-            while not self._is_stopped() and str(start_time(int(self._offer[0]))) == self._offer[1]:
+            while not self._is_stopped() and str(start_time(int(self._terminal_spec[0]))) == self._terminal_spec[1]:
                 if selector.select(POLL_SECONDS):
                     if self.is_available:
                         return os.read(self._device, MAX_LINE).decode(errors="replace")

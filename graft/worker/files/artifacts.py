@@ -338,7 +338,7 @@ class StepFiles:
             if key in self._staged:
                 continue
             try:
-                path = self._blobs.new_place(reference["path"])
+                path = self._blobs.new_path(reference["path"])
                 self._copies.append(path)
                 self._blobs.hand_out(reference["sha256"], path)
                 with suppress(OSError):  # the file system has no modes

@@ -119,7 +119,7 @@ class HostedWorker:
         return self._logs
 
     @property
-    def guardian_pid(self) -> int | None:
+    def supervisor_pid(self) -> int | None:
         """The PID of the process supervisor."""
         return self._supervisor.pid
 
@@ -304,7 +304,7 @@ class HostedWorker:
             self._trio_token.run_sync_soon(self._settle, attempt, Outcome("failed", error=problem))
             return
         if attempt.observer is not None:
-            attempt.observer.begin_timeout()
+            attempt.observer.start_timeout()
             attempt.observer.mark_started()
         if assignment.node.timeout_ms is not None:
             attempt.overdue_at = now + assignment.node.timeout_ms / 1000

@@ -46,7 +46,7 @@ class AttemptObserver(Protocol):
 
     def suspend_timeout(self) -> None: ...
 
-    def begin_timeout(self) -> None: ...
+    def start_timeout(self) -> None: ...
 
     def set_waiting(self, is_waiting: bool) -> None: ...
 
@@ -163,9 +163,14 @@ class HostProcess:
         assignment = attempt.assignment
         node = self._define_node(assignment.node, has_state=bool(assignment.state))
         self._count += 1
-        begin_by = time.monotonic() + ACCEPT_SECONDS
-        data = wire.start_frame(self._count, node.node_id, node.inputs, assignment, begin_by)
-        attempt.number, attempt.host, attempt.start_deadline, attempt.accepted = self._count, self, begin_by, False
+        start_deadline = time.monotonic() + ACCEPT_SECONDS
+        data = wire.start_frame(self._count, node.node_id, node.inputs, assignment, start_deadline)
+        attempt.number, attempt.host, attempt.start_deadline, attempt.accepted = (
+            self._count,
+            self,
+            start_deadline,
+            False,
+        )
         self.attempts[self._count] = attempt
         self._frames.limit = max(self._frames.limit, assignment.max_inline_bytes + wire.FRAME_MARGIN)
         self._out += data

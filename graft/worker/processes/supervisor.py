@@ -148,7 +148,7 @@ class Supervisor:
         self.send_at = NEVER
         self.is_full = False  # the socket is full, so reading output is paused
         self.descriptors: list[list[int]] = []  # for requests not yet parsed; [] if truncated
-        self.child_ended = False
+        self.child_exited = False
         self.signalled = False  # an unreported stop signal
         self.sweep_at: float | None = None
         self.sweep_not_before = 0.0
@@ -196,16 +196,16 @@ class Supervisor:
                         return
                 elif descriptor == self.wakeup:
                     _drain(self.wakeup)
-                    self.child_ended = True
+                    self.child_exited = True
                 elif descriptor == self.graft:
                     return
             self._report_stop()
             if self.lease is not None and boottime() >= self.lease:
                 self.lease = None
                 self._kill_everything()
-                self.child_ended = True
-            if self.child_ended:
-                self.child_ended = False
+                self.child_exited = True
+            if self.child_exited:
+                self.child_exited = False
                 self._collect_exits()
             if self.terminating:
                 self._finish_due()

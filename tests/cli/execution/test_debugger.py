@@ -153,7 +153,7 @@ async def test_time_at_the_prompt_does_not_count(autojump_clock, nursery, limit,
     assignment = SimpleNamespace(node=node, may_spill=False, on_waiting=reported.append)
     attempt = RunningAttempt(assignment, None, SimpleNamespace(background=nursery))
     attempt.monitor_heartbeats(None)
-    attempt.begin_timeout()
+    attempt.start_timeout()
     attempt.mark_started()
     with attempt.scope:
         await pause(1)

@@ -12,7 +12,7 @@ from graft.app.data_directory import has_owner
 from graft.cli.options import deployed_flow
 from graft.errors import InvalidParams, UnknownFlow
 from graft.sdk import functions as library
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from tests.support.background import background_server
 from tests.support.waiting import until_sync
 
@@ -281,7 +281,7 @@ def test_a_detached_deploy_runs_its_schedule_and_survives_a_crash(ok, deploy, mo
             until_sync(lambda line=f"{word} {stage}": seen.exists() and line in seen.read_text())
         deploy(READ, "three")
     finally:
-        if (daemon := read_holder(Path(".graft", LOCK))).is_alive():  # without a schedule, it exits when idle
+        if (daemon := read_lock_owner(Path(".graft", LOCK))).is_alive():  # without a schedule, it exits when idle
             os.kill(daemon.pid, signal.SIGKILL)
     until_sync(lambda: not has_owner(".graft"))
     assert output(ok("run", "etl")) == "three"

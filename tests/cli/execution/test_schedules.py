@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from graft.storage import read_holder
+from graft.storage import read_lock_owner
 from graft.storage.lock import Holder
 from tests.support.background import background_server
 from tests.support.commands import Graft
@@ -163,7 +163,7 @@ def test_scheduler_crash_neither_skips_nor_repeats_runs(graft: Graft, tmp_path: 
     for count in (2, 5):
         assert graft_process("schedule", "add", "flow.toml", "--detach", cwd=tmp_path)[0] == 0
         until_sync(partial(has, count))
-        owner = read_holder(tmp_path / ".graft" / "lock")
+        owner = read_lock_owner(tmp_path / ".graft" / "lock")
         assert owner is not None
         os.kill(owner.pid, signal.SIGKILL)
         until_sync(partial(is_gone, owner))

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from graft.storage import read_holder
+from graft.storage import read_lock_owner
 from tests.support.matrices import release_except
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import until_sync
@@ -71,7 +71,7 @@ class Project:
 @pytest.fixture
 def project(tmp_path):
     yield Project(tmp_path)
-    daemon = read_holder(tmp_path / ".graft" / "lock")
+    daemon = read_lock_owner(tmp_path / ".graft" / "lock")
     if daemon is not None and daemon.is_alive():
         os.kill(daemon.pid, signal.SIGKILL)
 

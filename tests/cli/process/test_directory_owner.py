@@ -21,7 +21,7 @@ from graft.app import connection
 from graft.app.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
 from graft.app.location import Location
 from graft.errors import GraftError
-from graft.storage import read_holder
+from graft.storage import read_lock_owner
 from graft.storage.lock import DirectoryLock
 from tests.support.commands import Graft
 from tests.support.processes import marked
@@ -75,7 +75,7 @@ def test_second_run_is_forwarded_to_owner_and_displayed(tmp_path: Path) -> None:
         with Program("run", "flow.toml", "--id", "two", "--until", "go2", cwd=tmp_path) as second:
             second.see("long")
             assert (tmp_path / ".graft" / "socket").stat().st_mode & 0o777 == 0o600
-            owner = read_holder(tmp_path / ".graft" / "lock")
+            owner = read_lock_owner(tmp_path / ".graft" / "lock")
             assert owner is not None
             assert owner.pid == first.pid
             (tmp_path / "go").touch()
@@ -209,7 +209,7 @@ def test_detach_starts_daemon_that_exits_when_idle(graft: Graft, tmp_path: Path)
     assert run_id.startswith("shop-")
     assert f"`graft show {run_id}`" in err
     until_sync(lambda: (tmp_path / "begun.txt").exists())
-    owner = read_holder(tmp_path / ".graft" / "lock")
+    owner = read_lock_owner(tmp_path / ".graft" / "lock")
     assert owner is not None
     assert owner.command == "graft run --detach"
     code, out, _ = graft_process("run", "flow.toml", "--detach", "--json", "--id", "more", cwd=tmp_path, env=env)
@@ -232,7 +232,7 @@ def test_repeated_detach_resumes_interrupted_run(graft: Graft, tmp_path: Path) -
     env = dict([marker.split("=")])
     assert graft_process(*command, cwd=tmp_path, env=env)[0] == 0
     until_sync(lambda: (tmp_path / "begun.txt").exists())
-    owner = read_holder(tmp_path / ".graft" / "lock")
+    owner = read_lock_owner(tmp_path / ".graft" / "lock")
     assert owner is not None
     os.kill(owner.pid, signal.SIGKILL)
     until_sync(lambda: not owner.is_alive())

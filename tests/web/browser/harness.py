@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from attrs import frozen
 from playwright.sync_api import BrowserContext, expect, sync_playwright
 
-from graft.storage import LOCK, read_holder
+from graft.storage import LOCK, read_lock_owner
 from tests.support.forking import SCRIPT
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -154,7 +154,7 @@ def serve_ui(data, browser, **process_options):
 
 def _stop_daemon(data):
     """Stop the daemon that `graft ui` started, which a schedule or trigger would keep alive."""
-    owner = read_holder(data / LOCK)
+    owner = read_lock_owner(data / LOCK)
     if owner and "--detach" in owner.command and owner.is_alive():
         with suppress(ProcessLookupError):
             os.kill(owner.pid, signal.SIGTERM)

@@ -17,7 +17,7 @@ from graft.ids import HOOK_MARK
 from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL, GAVE_UP, PERSON
+from graft.statuses import FINAL, GAVE_UP, MANUAL
 
 MAX_EDGES: Final = 10 * MAX_STEPS
 
@@ -64,7 +64,7 @@ def _operations(view: RunView) -> Iterator[OperationName]:
     if not view.paused:
         yield "pause"
     else:
-        yield "unpause" if view.paused == PERSON and not view.is_left else "resume"
+        yield "unpause" if view.paused == MANUAL and not view.is_left else "resume"
     is_parked = any(step.status == "waiting" and step.reason.startswith(GAVE_UP) for step in walk_steps(view.steps))
     if is_parked or f": {GAVE_UP}" in (view.waiting or ""):  # the latter covers map items
         yield "retry"

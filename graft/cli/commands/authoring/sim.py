@@ -204,7 +204,9 @@ class SimulationReport:
             self._shown_at = time.monotonic()
             total = sum(coverage.there_are for coverage in sweep.explored.values()) or total
             kinds = f"{len(sweep.fired)} of {len(tier.simulator.kinds)} fault kinds"
-            line = f"  {sweep.seeds} of {total}, {sweep.seeds / sweep.seconds:.0f}/s, {len(sweep.found)} found, {kinds}"
+            line = (
+                f"  {sweep.seeds} of {total}, {sweep.seeds / sweep.seconds:.0f}/s, {len(sweep.findings)} found, {kinds}"
+            )
             note(line.ljust(WIDTH), end="\r")
 
     def counterexample(self, tier: TierRuns, finding: Finding, result: FlowResult, runs: int, total: int) -> None:

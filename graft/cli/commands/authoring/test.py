@@ -35,7 +35,7 @@ from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests
 @outside_option
 @env_file_option
 def command(
-    paths: tuple[str, ...], wanted: str, trace: bool, junit: str | None, as_json: bool, allow_outside: bool
+    paths: tuple[str, ...], name_filter: str, trace: bool, junit: str | None, as_json: bool, allow_outside: bool
 ) -> int:
     """Run flow tests. PATH is a flow, its `*.flowtest.toml`, or a directory (default: the current one).
 
@@ -43,7 +43,9 @@ def command(
     that no case covers are listed at the end. Exits with 1 if a case fails.
     """
 
-    return run_tests(paths or (".",), wanted, is_whole=trace, junit=junit, as_json=as_json, allow_outside=allow_outside)
+    return run_tests(
+        paths or (".",), name_filter, is_whole=trace, junit=junit, as_json=as_json, allow_outside=allow_outside
+    )
 
 
 @frozen

@@ -21,7 +21,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict, UsageError
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -52,7 +52,7 @@ def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_
             answered.append(run_id)
         run_id = answered[0]
         run = await engine.summary(run_id)
-        if run.paused == PERSON:
+        if run.paused == MANUAL:
             note(f"run {run_id} is still paused: see `graft inbox{location.flags}`")
             return exit_codes.SUCCEEDED
         if run.is_interrupted:

@@ -18,7 +18,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -99,7 +99,7 @@ def cancel(run: str, step_name: str | None, reason: str, as_json: bool, location
                 check_cancellable(view, step_path)
             await engine.submit(Cancel(run_id, reason=reason, path=step_path))
             if step_path is not None:
-                verb = "unpause" if view.paused == PERSON and engine.is_remote else "resume"
+                verb = "unpause" if view.paused == MANUAL and engine.is_remote else "resume"
                 is_suspended = view.paused and (await engine.summary(run_id)).status not in FINAL
                 rest = "" if not is_suspended else f"; `graft {verb} {run_id}{location.flags}` continues the rest"
                 note(f"cancelled {step_path} of run {run_id}{rest}")

@@ -32,7 +32,7 @@ from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
 from graft.errors import UsageError
-from graft.statuses import FINAL, PERSON
+from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -69,7 +69,7 @@ def resume(
             if is_first:
                 chosen.append(await choose_run_to_resume(engine, run, note))
             view, since = await engine.get(chosen[0]), None
-            if view.paused == PERSON and not is_first:
+            if view.paused == MANUAL and not is_first:
                 pass  # it was paused while this command waited
             elif view.status not in FINAL and view.paused:
                 verbosity.announce(describe_resume(view))
@@ -313,7 +313,7 @@ def upgrade(
             summary = await engine.summary(moved[0])
             if summary.is_interrupted:  # resume only now, so that nothing runs under the old plan
                 await engine.submit(Resume(moved[0]))
-            elif summary.paused == PERSON:
+            elif summary.paused == MANUAL:
                 note(f"run {moved[0]} is still paused: `graft resume {moved[0]}{location.flags}` continues it")
                 return exit_codes.SUCCEEDED
             return await attach_to_run(

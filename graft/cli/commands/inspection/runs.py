@@ -27,7 +27,7 @@ from graft.cli.watch import watch_screen
 from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.platform.wall_clock import now_ms
-from graft.statuses import PERSON
+from graft.statuses import MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -108,7 +108,7 @@ def command(
         return
     for line in lines(runs, reasons, waiting=waiting):
         out(line)
-    if waiting and any(run.paused == PERSON for run in runs):  # the table may have cut off their commands
+    if waiting and any(run.paused == MANUAL for run in runs):  # the table may have cut off their commands
         note(f"paused runs need `graft unpause RUN` or `graft cancel RUN`: see `graft inbox{location.flags}`")
     if most is not None and len(runs) == most:
         note(Paint.of(sys.stdout)(f"showing the newest {most}; use --all for more", "dim"))
@@ -156,7 +156,7 @@ async def write_workload(source: RunReader, query: RunQuery, limit: int | None) 
 
 def lines(runs: list[RunSummary], reasons: Mapping[str, str], *, waiting: bool) -> Iterator[str]:
     """Render the table, with a column of reasons if `waiting` is set or any run is queued or paused."""
-    waiting = waiting or any(run.status == "queued" or run.paused == PERSON for run in runs)
+    waiting = waiting or any(run.status == "queued" or run.paused == MANUAL for run in runs)
     paint, unicode, now = Paint.of(sys.stdout), supports_unicode(sys.stdout), now_ms()
     rows = [run_row(run, now, waiting=waiting, unicode=unicode, reasons=reasons.get(run.run_id, "")) for run in runs]
     for line in table(

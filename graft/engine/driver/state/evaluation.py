@@ -320,7 +320,7 @@ class Decider:
         if effect.generation > 1:
             self._check_rerun(effect, data)
         reused = tuple((i, _encode(reusable[key])) for i, key in enumerate(keys or ()) if key in reusable)
-        return Decision(scope, ordinal, "items", data=data, number=count, given=reused)
+        return Decision(scope, ordinal, "items", data=data, number=count, reused=reused)
 
     def _check_rerun(self, effect: Decide, items: bytes) -> None:
         """Reject new map items that would repeat a `once` effect, or hide an effect from its undo."""

@@ -24,33 +24,33 @@ from graft.worker.logs.redaction import MASK_TEXT, Redactor
 NOTHING: Final[frozenset[str]] = frozenset()
 
 
-def encrypt(sealer: SecretCipher, run_id: str, params: Iterable[Param], values: Mapping[str, Any]) -> dict[str, Any]:
+def encrypt(cipher: SecretCipher, run_id: str, params: Iterable[Param], values: Mapping[str, Any]) -> dict[str, Any]:
     """Encrypt the secret values. Raises UsageError if no key is configured."""
     stored = dict(values)
     for param in params:
         if param.secret and param.name in stored:
-            stored[param.name] = sealer.encrypt(stored[param.name], _associated_data(run_id, param))
+            stored[param.name] = cipher.encrypt(stored[param.name], _associated_data(run_id, param))
     return stored
 
 
-def decrypt(sealer: SecretCipher, run_id: str, params: Iterable[Param], stored: Mapping[str, Any]) -> dict[str, Any]:
+def decrypt(cipher: SecretCipher, run_id: str, params: Iterable[Param], stored: Mapping[str, Any]) -> dict[str, Any]:
     """Decrypt the secret values. Raises ExpressionError if this member cannot."""
     values = dict(stored)
     for param in params:
         if param.secret and param.name in values:
-            values[param.name] = sealer.decrypt(values[param.name], _associated_data(run_id, param))
+            values[param.name] = cipher.decrypt(values[param.name], _associated_data(run_id, param))
     return values
 
 
 def stored_secrets(
-    sealer: SecretCipher, run_id: str, params: Iterable[Param], stored: Mapping[str, Any]
+    cipher: SecretCipher, run_id: str, params: Iterable[Param], stored: Mapping[str, Any]
 ) -> frozenset[str]:
     """Return the strings to redact. Values that cannot be decrypted are skipped, since no local step can read them."""
     strings: set[str] = set()
     for param in params:
         if param.secret and param.name in stored:
             with suppress(ExpressionError):
-                strings.update(_strings(sealer.decrypt(stored[param.name], _associated_data(run_id, param))))
+                strings.update(_strings(cipher.decrypt(stored[param.name], _associated_data(run_id, param))))
     return frozenset(strings)
 
 

@@ -41,7 +41,7 @@ class Values:
         self._engine = engine
         self._view = view
         self.paths = Paths(self)
-        self.sealer = SecretCipher()  # cannot encrypt until a key is configured
+        self.cipher = SecretCipher()  # cannot encrypt until a key is configured
         self._items = LruCache[tuple[int, int, int], MapItems](CACHED_MAPS)
 
     def clear(self) -> None:
@@ -191,7 +191,7 @@ class Values:
 
     def encrypt_params(self, run_id: str, block: Block, values: Mapping[str, Any]) -> dict[str, Any]:
         """Encrypt a flow's secret params. Raises UsageError if no key is configured."""
-        return secret_params.encrypt(self.sealer, run_id, block.params, values)
+        return secret_params.encrypt(self.cipher, run_id, block.params, values)
 
     def params(self, run: int, scope: int) -> dict[str, Any]:
         """Return the stored params of a flow scope, or the payload of a hook."""
@@ -280,7 +280,7 @@ class Lookup:
     def _params(self) -> Any:
         flow, stored = self.stored_params()
         if any(param.secret for param in flow):
-            stored = secret_params.decrypt(self._values.sealer, self.run_id, flow, stored)
+            stored = secret_params.decrypt(self._values.cipher, self.run_id, flow, stored)
         return self._validated(self._escaped(stored))
 
     def _validated(self, params: Any) -> Any:
@@ -312,7 +312,7 @@ class Lookup:
         flow = self._values.graph(self._flow_scope()).block.params
         if not any(param.secret for param in flow):
             return secret_params.NOTHING
-        return secret_params.stored_secrets(self._values.sealer, self.run_id, *self.stored_params())
+        return secret_params.stored_secrets(self._values.cipher, self.run_id, *self.stored_params())
 
     def reused_items(self, ordinal: int) -> dict[str, Any]:
         return self._values.reused_items(self._run, ordinal)

@@ -20,7 +20,7 @@ from graft.engine.effects import HistoryEvent
 from graft.engine.records import NONE, UNDO, Run, Scope, Step, run_key, step_key
 from graft.errors import StoreCorrupt
 from graft.service.queries.run_views import SEQUENCE_BITS
-from graft.statuses import FINAL, PAUSES, PERSON, STATUSES
+from graft.statuses import FINAL, MANUAL, PAUSES, STATUSES
 
 Checkpoint = Callable[[], Awaitable[None]]
 CHECKPOINT_ROWS: Final = 2000  # a few milliseconds of work
@@ -136,7 +136,7 @@ class PastState(RunState):
             run.status, run.reason, run.generation = event.kind, event.reason, event.attempt
             run.ended_wall, run.paused = (wall, "") if event.kind in FINAL else (0, run.paused)
         elif event.kind == "paused":
-            run.paused = event.reason if event.reason in PAUSES else PERSON
+            run.paused = event.reason if event.reason in PAUSES else MANUAL
         elif event.kind == "resumed":
             run.paused = ""
 

@@ -19,7 +19,7 @@ from graft.sim.rng import SplitMix
 
 def _target(world: World, fault: Fault) -> str:
     regions = sorted(set(world.regions.values()))
-    return regions[fault.dice % len(regions)]
+    return regions[fault.seed % len(regions)]
 
 
 def _members_in(world: World, region: str) -> list[SimulatedMember]:

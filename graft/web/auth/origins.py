@@ -28,7 +28,7 @@ def _host_name(authority: str) -> str:
 
 
 @frozen
-class Site:
+class OriginPolicy:
     """A server as browsers see it.
 
     Attributes:
