@@ -146,14 +146,14 @@ def starts_at(schedule: DeclaredSchedule, scheduled_at: int) -> int:
 class Due(msgspec.Struct, frozen=True):
     """A scheduled time that is due.
 
-    A run starts for it unless `is_missed`. `missed` counts the skipped times. With `waits`, the run queues regardless
-    of the `overlap` policy.
+    A run starts for it unless `is_missed`. `missed` counts the skipped times. With `is_backfill`, the run queues
+    regardless of the `overlap` policy.
     """
 
     scheduled_at: int
     is_missed: bool = False
     missed: int = 0
-    waits: bool = False
+    is_backfill: bool = False
 
 
 def next_due(schedule: DeclaredSchedule, after: int, now: int) -> Due | None:
@@ -166,7 +166,7 @@ def next_due(schedule: DeclaredSchedule, after: int, now: int) -> Due | None:
             break
         is_late = now - start > LATE_MS
         if schedule.catch_up == "all":  # backfilled runs must not be skipped for overlapping
-            return Due(scheduled_at, waits=is_late or schedule.overlap == "skip")
+            return Due(scheduled_at, is_backfill=is_late or schedule.overlap == "skip")
         if schedule.catch_up == "none" and not is_late:
             return Due(scheduled_at, missed=len(elapsed))
         elapsed.append(scheduled_at)
@@ -176,4 +176,4 @@ def next_due(schedule: DeclaredSchedule, after: int, now: int) -> Due | None:
         return Due(elapsed[-1], is_missed=True, missed=len(elapsed))
     if len(elapsed) == MAX_TIMES_PER_CALL:  # later times may be due too
         return Due(elapsed[-2], is_missed=True, missed=len(elapsed) - 1)
-    return Due(elapsed[-1], missed=len(elapsed) - 1, waits=is_late)
+    return Due(elapsed[-1], missed=len(elapsed) - 1, is_backfill=is_late)

@@ -14,9 +14,17 @@ from graft.statuses import FINAL, INTERRUPTED
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused or interrupted. An ongoing interval ends with 0."""
 
-
 LOCAL: Final = {"local": True}
 """Metadata for a field that only `StoredRuns` sets, and that is never sent over the wire."""
+
+END_CURSOR: Final = 1 << 62
+"""A cursor past every event. Watching from it just waits for the run to finish."""
+
+WIDE_MAP: Final = 100
+"""The number of items above which brief views only count a map's successful items."""
+
+BLOCKING_KINDS: Final = ("doubt", "parked")
+"""The kinds of inbox items that are failures, and not part of the flow."""
 
 
 def active_ms(since: int, until: int, idle: Idle) -> int:
@@ -33,13 +41,6 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
     if status == "succeeded":
         idle = tuple((start, end) for start, end in idle if end and end < until)
     return active_ms(since, until, idle)
-
-
-END_CURSOR: Final = 1 << 62
-"""A cursor past every event. Watching from it just waits for the run to finish."""
-
-WIDE_MAP: Final = 100
-"""The number of items above which brief views only count a map's successful items."""
 
 
 def condition(status: str, paused: str, waiting: str | None) -> str:
@@ -205,10 +206,6 @@ class ArtifactView:
     mode: int | None = None
 
 
-BLOCKING_KINDS: Final = ("doubt", "parked")
-"""The kinds of inbox items that are failures, and not part of the flow."""
-
-
 @frozen
 class InboxItem:
     """A step, run, schedule or trigger that is waiting for a user.
@@ -321,9 +318,6 @@ class StepResult:
     def map_total(self) -> int | None:
         """The number of items of a map, once it is known."""
         return None if self.items is None else self.items.total
-
-
-# Relations between step paths.
 
 
 def is_in_step(path: str, step: str) -> bool:

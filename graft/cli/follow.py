@@ -225,7 +225,7 @@ async def follow(
     """Display a run until it finishes, blocks or is interrupted. Return its last state and the exit code.
 
     Events after `after` are applied to `board`, and step output is shown from `printed_since` (Unix milliseconds). With
-    `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, the events are shown
+    `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, events are shown
     even if the run has already finished.
     """
     event_count = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0

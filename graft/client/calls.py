@@ -1,4 +1,4 @@
-"""RPCs with a timeout per attempt and failover between members."""
+"""RPCs with a timeout per attempt, failover between members, and errors for methods that older members lack."""
 
 from __future__ import annotations
 
@@ -38,9 +38,6 @@ class ClientCalls:
 
     def consistency(self, stale: bool) -> pb.Read:
         return pb.STALE if stale else self._read
-
-
-# Calls to methods that older members do not implement.
 
 
 async def call_since(calls: ClientCalls, since: int, call: Callable[[], Awaitable[T]]) -> T:

@@ -68,9 +68,8 @@ from graft.client.asyncio_support import supports_asyncio
 from graft.client.bundles import send_bundle, send_files, upload_values
 from graft.client.calls import ClientCalls, call_since
 from graft.client.files import back_up, read_file
-from graft.client.inspection import gather_log_slices
 from graft.client.link import Link
-from graft.client.logs import LogMerger, log_pump
+from graft.client.logs import LogMerger, gather_log_slices, log_pump
 from graft.client.operations import remove_member, submit
 from graft.client.starts import Started, StartRequests, generate_run_id, retention_message
 from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
@@ -196,13 +195,13 @@ class Client:
             raise RuntimeError("the client is not open: use `async with graft.Client(...) as client`")
         return self._open
 
-    def _new_link(self, addresses: Sequence[str], nursery: trio.Nursery, patience_seconds: float) -> Link:
+    def _new_link(self, addresses: Sequence[str], nursery: trio.Nursery, retry_seconds: float) -> Link:
         return Link(
             addresses,
             nursery,
             security=self._security,
             limits=self._limits,
-            patience_seconds=patience_seconds,
+            retry_seconds=retry_seconds,
             namespace=self.namespace,
         )
 

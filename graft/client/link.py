@@ -1,6 +1,12 @@
 """A connection to one member at a time: the nearest healthy one, with failover to the others.
 
 Each channel lives in a dedicated task, so that whichever task finds it broken can close it.
+
+The nearest member is found by timing health checks. As in Happy Eyeballs (RFC 8305), the first address gets a head
+start, and the others are contacted only if it is slow, distant or unhealthy. A client that lists a local member first
+therefore opens a single connection.
+
+Only members with a region serve the health check. Without regions, the order of the addresses decides.
 """
 
 from __future__ import annotations
@@ -25,10 +31,32 @@ from graft.transport.limits import Limits
 from graft.transport.lineage import SupersededClusters
 from graft.transport.rate_limits import RATE_LIMITED
 
-# Aggregation of the errors from several addresses into one.
+if TYPE_CHECKING:
+    from graft.security.tls import ClientSecurity
 
-# From most to least informative.
+# The errors of addresses, from most to least informative.
 _RANKS: Final[tuple[type[GraftError], ...]] = (NoQuorum, NotReady, Rejected, Unreachable)
+
+HEAD_START_SECONDS: Final = 0.1
+PROBE_TIMEOUT_SECONDS: Final = 3.0
+NEAR_SECONDS: Final = 0.01  # smaller round trips, and smaller differences between them, are noise
+TIE_RATIO: Final = 1.25
+PROBE_ROUND_TRIPS: Final = 6  # connecting, and up to three samples
+
+FATAL: Final = frozenset(
+    {"expired", "foreign_authority", "foreign_cluster", "no_certificate", "no_identity", "not_trusted"}
+)
+"""TLS failures that a retry cannot fix: the server is the wrong cluster, or does not trust this client."""
+MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
+STEADY_SECONDS: Final = 20.0
+"""A stream that lasts this long must have been connected, so its retry deadline starts over."""
+REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
+REROUTE_SAMPLES: Final = 3
+QUARANTINE_SECONDS: Final = 60.0
+"""How long routing avoids a member after a failed request, since it may still pass health checks."""
+MAX_REQUESTS: Final = 128  # in progress, not counting streams
+
+T = TypeVar("T")
 
 
 class AddressErrors:
@@ -84,18 +112,7 @@ def _rank(error: GraftError) -> int:
     return base_rank + (not _was_sent(error))
 
 
-# Selection of the nearest healthy member, by timing health checks.
-#
-# As in Happy Eyeballs (RFC 8305), the first address gets a head start, and the others are contacted only if it is slow,
-# distant or unhealthy. A client that lists a local member first therefore opens a single connection.
-#
-# Only members with a region serve the health check. Without regions, the order of the addresses decides.
-
-HEAD_START_SECONDS: Final = 0.1
-TIMEOUT_SECONDS: Final = 3.0
-NEAR_SECONDS: Final = 0.01  # smaller round trips, and smaller differences between them, are noise
-TIE_RATIO: Final = 1.25
-PROBE_ROUND_TRIPS: Final = 6  # connecting, and up to three samples
+# Selecting a member
 
 
 @frozen
@@ -145,7 +162,7 @@ async def survey(addresses: Sequence[str], measure: Callable[[str], Awaitable[Pr
             seconds = HEAD_START_SECONDS + PROBE_ROUND_TRIPS * result.round_trip_seconds
             scope.deadline = min(scope.deadline, trio.current_time() + seconds)
 
-    with trio.move_on_after(TIMEOUT_SECONDS) as scope:
+    with trio.move_on_after(PROBE_TIMEOUT_SECONDS) as scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(record, addresses[0])
             with trio.move_on_after(HEAD_START_SECONDS):
@@ -168,25 +185,7 @@ def nearest(probes: Mapping[str, Probe]) -> str:
     return next(address for address, result in eligible.items() if result.round_trip_seconds <= limit)
 
 
-# A connection to one member at a time: the nearest healthy one, with failover to the others.
-
-if TYPE_CHECKING:
-    from graft.security.tls import ClientSecurity
-
-FATAL: Final = frozenset(
-    {"expired", "foreign_authority", "foreign_cluster", "no_certificate", "no_identity", "not_trusted"}
-)
-"""TLS failures that a retry cannot fix: the server is the wrong cluster, or does not trust this client."""
-MIN_BACKOFF, MAX_BACKOFF = 0.02, 1.0  # seconds
-STEADY_SECONDS: Final = 20.0
-"""A stream that lasts this long must have been connected, so its retry deadline starts over."""
-REROUTE_SECONDS: Final = 30.0  # how often a link in use looks for a nearer member
-REROUTE_SAMPLES: Final = 3
-QUARANTINE_SECONDS: Final = 60.0
-"""How long routing avoids a member after a failed request, since it may still pass health checks."""
-MAX_REQUESTS: Final = 128  # in progress, not counting streams
-
-T = TypeVar("T")
+# The link
 
 
 def is_transient(error: GraftError) -> bool:

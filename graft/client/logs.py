@@ -1,4 +1,4 @@
-"""Merging of a run's logs from all members, each of which stores only the attempts that it ran.
+"""Streaming and querying of a run's logs across all members, each of which stores only the attempts that it ran.
 
 Each member gets a separate connection with a short timeout, so that an unreachable one does not delay the rest. The
 lines of unreachable and removed members come from the archive, which any member can serve.
@@ -13,12 +13,13 @@ from contextlib import AbstractContextManager, AsyncExitStack, aclosing
 from typing import Final
 
 import trio
-from attrs import define
+from attrs import define, evolve
 
 from graft.api.channels import put
+from graft.api.inspection import LogQuery, LogSlice
 from graft.api.logs import LogLine
 from graft.api.protocol import OnMemberLost
-from graft.api.wire import unpack
+from graft.api.wire import pack, unpack
 from graft.client.link import Link, is_transient
 from graft.client.streams import Pump, background_stream, poll_while_crowded, resumable_stream
 from graft.errors import GraftError, NoQuorum
@@ -26,6 +27,7 @@ from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
 POLL_SECONDS: Final = 2.0  # how often to check for new or recovered members while following
+MIN_FILES: Final = 4  # that a query may read on each member
 
 
 @define(eq=False)
@@ -215,3 +217,41 @@ def log_pump(request: pb.LogsRequest, member: str = "", delivered: Delivered | N
                     delivered[key] = number
 
     return pump
+
+
+async def gather_log_slices(
+    query: LogQuery,
+    addresses: Mapping[str, str | None],
+    link_to: Callable[[str], AbstractContextManager[Link]],
+    read: pb.Read,
+) -> list[LogSlice]:
+    """Query every member, and the archive for those that do not respond. Raises an error if none does."""
+    query = evolve(query, max_files=max(MIN_FILES, query.max_files // len(addresses)))
+    live = {member: address for member, address in addresses.items() if address}
+    slices: dict[str, LogSlice] = {}
+    errors: dict[str, GraftError] = {}
+
+    async def fetch(member: str, query: LogQuery) -> LogSlice:
+        request = pb.LogSliceRequest(query=pack(query), read=read)
+        with link_to(live[member]) as link:
+            return unpack(
+                LogSlice, await link.retry(lambda channel, _: channel.call("Workflows", "SliceLogs", request))
+            )
+
+    async def collect(member: str) -> None:
+        try:
+            slices[member] = await fetch(member, query)
+        except GraftError as error:
+            errors[member] = error
+
+    async with trio.open_nursery() as nursery:
+        for member in live:
+            nursery.start_soon(collect, member)
+    if not slices:
+        raise next(iter(errors.values()))
+    archived = await fetch(next(iter(slices)), evolve(query, archived_except=tuple(slices)))
+    warnings = [
+        f"the latest lines of {member} may be missing: {errors[member].message if member in errors else 'it is down'}"
+        for member in sorted(addresses.keys() - slices.keys())
+    ]
+    return [*(slices[member] for member in sorted(slices)), archived, LogSlice(warnings=tuple(warnings))]

@@ -34,10 +34,12 @@ from graft.transport.framing import frame
 from graft.transport.peer_stream import PeerStream, StreamClosed
 from graft.transport.proto import graft_pb2 as pb
 
-# Multiplexing of individual starts over one `StartMany` stream, which is much cheaper than a call for each.
-
 LARGE_BYTES: Final = 1 << 20  # larger requests would delay the others
 IDLE_SECONDS: Final = 5.0  # the stream closes after a full interval without use
+
+PLAN_CACHE_SIZE: Final = 64
+WINDOW: Final = 512  # maximum number of unacknowledged starts
+PLANS_PER_STREAM: Final = 128  # plans that a member is assumed to cache during one stream
 
 
 @define(eq=False)
@@ -147,13 +149,6 @@ class StartStream:
         pending = self._pending.get(reply.run_id)
         if pending is not None:  # otherwise the caller was cancelled or timed out
             pending.end(start_error(reply))
-
-
-# Single and bulk starts with failover.
-
-PLAN_CACHE_SIZE: Final = 64
-WINDOW: Final = 512  # maximum number of unacknowledged starts
-PLANS_PER_STREAM: Final = 128  # plans that a member is assumed to cache during one stream
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""Async generators that survive reconnections, and the nursery that runs them.
+"""Streams that survive reconnections: watches, paginated reads, and the nursery that runs them.
 
 A background task reads the connection, because a generator must not hold a nursery or cancel scope across `yield`.
 """
@@ -30,6 +30,11 @@ POLL_SECONDS: Final = 0.1
 T = TypeVar("T")
 E = TypeVar("E", bound=Exception)
 Pump = Callable[[Channel, "trio.MemorySendChannel[T]"], Awaitable[None]]
+
+FIRST_PAGE: Final = 100  # small, so that reading the start of a long history is cheap
+PAGE: Final = 5000
+NO_LIMIT: Final = 1 << 62
+END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
 def resumable_stream(
@@ -131,9 +136,6 @@ async def poll_while_crowded(channel: Channel, run: pb.GetRequest, read: Callabl
     return False
 
 
-# The position of a watch, which survives reconnections.
-
-
 @define
 class Watch:
     """A reader of a run's events. `request.after` is its cursor, and `count_failovers` counts the forced failovers."""
@@ -173,14 +175,6 @@ class Watch:
                 reason="history_changed",
                 hint="watch it again from the beginning",
             )
-
-
-# Paginated reads of runs and events.
-
-FIRST_PAGE: Final = 100  # small, so that reading the start of a long history is cheap
-PAGE: Final = 5000
-NO_LIMIT: Final = 1 << 62
-END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
 def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:

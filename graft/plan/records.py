@@ -21,13 +21,16 @@ from graft.plan.quantities import Amounts
 from graft.plan.state import StateField
 from graft.plan.trees import Tree, Type
 
-# A node's `cache` settings.
-
 INPUTS: Final = "inputs"
 CODE: Final = "code"
 DEFAULT_PARTS: Final = (INPUTS, CODE)
 FILES: Final = "file:"
 """The prefix of a key part that hashes files by a glob, relative to the flow's directory."""
+
+Effect = Literal["pure", "idempotent", "once"]
+"""The consequence of running a step twice: no effect, the same effect, or a duplicate effect."""
+
+Layer = Literal["map", "loop"]
 
 
 @frozen
@@ -51,12 +54,6 @@ def part_problem(text: str) -> str | None:
     if names[0] in ("", "~") or ".." in names:
         return "is outside the flow's directory"
     return None
-
-
-# The immutable, hashable records that make up a plan.
-
-Effect = Literal["pure", "idempotent", "once"]
-"""The consequence of running a step twice: no effect, the same effect, or a duplicate effect."""
 
 
 @frozen
@@ -134,9 +131,6 @@ class Repeat:
     until: Tree
     max: int  # iterations
     every_ms: int = 0  # delay between iterations
-
-
-Layer = Literal["map", "loop"]
 
 
 class AffinityRule(NamedTuple):

@@ -268,7 +268,7 @@ async def check_reused_results(runs: RunReader, run_id: str, root: BlockGraph, r
     check = ReuseCheck(view.plan, (step for step in retained if step.reason == REUSED and step.path not in paths))
     if not check.is_needed:
         return
-    async with aclosing(runs.found(RunQuery(name=view.name), now=0)) as candidates:
+    async with aclosing(runs.search(RunQuery(name=view.name), now=0)) as candidates:
         async for _, other in candidates:
             await trio.lowlevel.checkpoint()
             with suppress(UnknownRun):  # removed meanwhile

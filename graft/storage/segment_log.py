@@ -1,6 +1,15 @@
 """The write-ahead log: entries and hard state in segment files, with one write and one sync per batch.
 
-Recovery scans the frames (`frames.py`) from oldest to newest:
+A *frame* holds one write batch: a header, any new hard state, one row per entry, and the entries' data. One checksum
+covers everything but the data, and each row has its entry's checksum. A bit flip in the data therefore affects only one
+entry, whose index and term remain known.
+
+A *segment* starts with a random *salt* that all its frames repeat, so user data cannot be mistaken for a frame.
+
+Frames are numbered, and each is written only after its predecessor is synced. A valid frame thus proves that all
+earlier ones were durable, which distinguishes corruption from a torn write.
+
+Recovery scans the frames from oldest to newest:
 
 * An unreadable frame followed by a valid one was synced, so it is *corrupt*. Entries that it may have held are repaired
   from peers. If it may have held the latest hard state, the member must not start, as it could vote twice.
@@ -31,17 +40,6 @@ from graft.storage.failures import corruption_error
 from graft.storage.files import File, Files
 from graft.storage.records import corrupt_entry_error
 
-# The log's on-disk format: segment files made of frames.
-#
-# A *frame* holds one write batch: a header, any new hard state, one row per entry, and the entries' data. One checksum
-# covers everything but the data, and each row has its entry's checksum. A bit flip in the data therefore affects only
-# one entry, whose index and term remain known.
-#
-# A *segment* starts with a random *salt* that all its frames repeat, so user data cannot be mistaken for a frame.
-#
-# Frames are numbered, and each is written only after its predecessor is synced. A valid frame thus proves that all
-# earlier ones were durable, which distinguishes corruption from a torn write (`graft.storage.segment_log`).
-
 MAGIC = b"GRAFTLOG"
 SALT_BYTES = 8
 
@@ -51,6 +49,22 @@ _ROW = Struct(">QQII")  # index, term, length, checksum
 _CHECKSUM = Struct(">I")
 SEGMENT_HEADER_BYTES = _SEGMENT.size
 NO_HARD_STATE = -1
+
+SUFFIX = ".log"
+SEGMENT_BYTES = 16 << 20
+MIN_ROTATE_BYTES = 256 << 10
+"""The size above which a purge rotates the segment that it reaches, so that the log shrinks to what is retained."""
+
+READ_AHEAD = 64 << 10
+
+MIN_PREALLOCATION, MAX_PREALLOCATION = 64 << 10, 1 << 20
+"""Bounds on zero-filled preallocation. A sync is cheaper when the file does not grow."""
+
+RESERVE_BYTES = 16 << 10
+"""Preallocated space that entries may not use, so that votes and purges succeed on a full disk."""
+
+
+# Frames
 
 
 class EntryRow(NamedTuple):
@@ -160,20 +174,7 @@ def is_intact(data: bytes, frame: Frame) -> bool:
     )
 
 
-# The write-ahead log: entries and hard state in segment files, with one write and one sync per batch.
-
-SUFFIX = ".log"
-SEGMENT_BYTES = 16 << 20
-MIN_ROTATE_BYTES = 256 << 10
-"""The size above which a purge rotates the segment that it reaches, so that the log shrinks to what is retained."""
-
-READ_AHEAD = 64 << 10
-
-MIN_PREALLOCATION, MAX_PREALLOCATION = 64 << 10, 1 << 20
-"""Bounds on zero-filled preallocation. A sync is cheaper when the file does not grow."""
-
-RESERVE_BYTES = 16 << 10
-"""Preallocated space that entries may not use, so that votes and purges succeed on a full disk."""
+# The log
 
 
 class Watermark(msgspec.Struct, frozen=True):

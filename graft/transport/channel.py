@@ -1,4 +1,8 @@
-"""The gRPC client: a single connection that is opened lazily and reopened after a failure."""
+"""The gRPC client, on Trio: calls over a single connection that is opened lazily and reopened after a failure.
+
+grpclib's own client needs an asyncio loop, and importing trio-asyncio to provide one would patch asyncio throughout the
+application. Like `PeerStream`, a call instead replaces the objects that grpclib's HTTP/2 layer notifies.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +43,6 @@ from graft.transport.peers import check_member, wait_any
 from graft.transport.sockets import SocketTransport, Tls, dial, parse_address
 from graft.transport.statuses import status_to_error
 
-# The client side of one gRPC call, on Trio.
-#
-# grpclib's own client needs an asyncio loop, and importing trio-asyncio to provide one would patch asyncio throughout
-# the application. Like `PeerStream`, a call instead replaces the objects that grpclib's HTTP/2 layer notifies.
-
 CODEC: Final = ReplyCodec()
 STATUSES: Final = {str(status.value): status for status in Status}
 HTTP_STATUSES: Final = {
@@ -54,6 +53,15 @@ HTTP_STATUSES: Final = {
     **dict.fromkeys(("429", "502", "503", "504"), Status.UNAVAILABLE),
 }
 """gRPC's interpretation of HTTP errors, which come from proxies."""
+
+log = logging.getLogger(__name__)
+
+UNARY_RESERVE_DIVISOR = 8
+"""One in this many of the server's concurrent streams is reserved for unary calls."""
+MAX_POLLERS = 8  # callers that poll at a time because they got no stream; see `Channel.can_hold_stream`
+
+
+# Calls
 
 
 class ClientCall:
@@ -297,13 +305,7 @@ class ClientCall:
         return Unreachable(f"{self._address}: {reason}", address=self._address)
 
 
-# The gRPC client: a single connection that is opened lazily and reopened after a failure.
-
-log = logging.getLogger(__name__)
-
-UNARY_RESERVE_DIVISOR = 8
-"""One in this many of the server's concurrent streams is reserved for unary calls."""
-MAX_POLLERS = 8  # callers that poll at a time because they got no stream; see `Channel.can_hold_stream`
+# The connection
 
 
 @asynccontextmanager

@@ -34,9 +34,26 @@ from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
 
-# Static inspection of the names that code uses and that modules define. Nothing is imported or executed.
-
 _LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST", "STORE_FAST_LOAD_FAST")
+
+MAX_ITEMS: Final = 200  # inspected per container
+MAX_OBJECTS: Final = 20_000  # containers and instances inspected per function
+MAX_PATH: Final = 16  # names in a dotted path, which circular imports could extend forever
+
+_LOOPS: Final = {"asyncio": "asyncio", "_asyncio": "asyncio", "trio": "trio", "trio_asyncio": "trio"}
+_NEEDS_NO_LOOP: Final = re.compile(r"is[a-z]+|\w*Error|Queue(Empty|Full)|set_event_loop\w*")
+_STARTS_LOOP: Final = frozenset({"run", "Runner", "new_event_loop"})
+_DYNAMIC_BUILTINS: Final = frozenset({"__import__", "eval", "exec"})
+_DYNAMIC: Final = re.compile(
+    r"(_frozen_)?importlib\S*:(import_module|module_from_spec|entry_points)|pkgutil:resolve_name|(runpy|sniffio)\b.*"
+)
+_PRIMITIVES: Final = re.compile(r"Lock|Event|\w*(Semaphore|Queue|Mixin)")  # these need a loop only when they block
+_ASYNCIO_NAME: Final = re.compile(r"(^|\.)aio|asyncio|\.async_api|^tornado\.")
+_IMPORT: Final = re.compile(rb"^[ \t]*(?:import|from) (asyncio|trio|anyio|sniffio)\b", re.MULTILINE)
+_ASYNC_DEF: Final = re.compile(rb"^[ \t]*(?:async def |def __await__)", re.MULTILINE)
+
+
+# Static inspection of the names that code uses and that modules define. Nothing is imported or executed.
 
 
 def is_user_module(name: str, file: str, package: str) -> bool:
@@ -140,23 +157,7 @@ def _absolute(module: str, level: int, package: str) -> str:
         return module
 
 
-# Detection of the event loop that an async task needs, without running it.
-
-MAX_ITEMS: Final = 200  # inspected per container
-MAX_OBJECTS: Final = 20_000  # containers and instances inspected per function
-MAX_PATH: Final = 16  # names in a dotted path, which circular imports could extend forever
-
-_LOOPS: Final = {"asyncio": "asyncio", "_asyncio": "asyncio", "trio": "trio", "trio_asyncio": "trio"}
-_NEEDS_NO_LOOP: Final = re.compile(r"is[a-z]+|\w*Error|Queue(Empty|Full)|set_event_loop\w*")
-_STARTS_LOOP: Final = frozenset({"run", "Runner", "new_event_loop"})
-_DYNAMIC_BUILTINS: Final = frozenset({"__import__", "eval", "exec"})
-_DYNAMIC: Final = re.compile(
-    r"(_frozen_)?importlib\S*:(import_module|module_from_spec|entry_points)|pkgutil:resolve_name|(runpy|sniffio)\b.*"
-)
-_PRIMITIVES: Final = re.compile(r"Lock|Event|\w*(Semaphore|Queue|Mixin)")  # these need a loop only when they block
-_ASYNCIO_NAME: Final = re.compile(r"(^|\.)aio|asyncio|\.async_api|^tornado\.")
-_IMPORT: Final = re.compile(rb"^[ \t]*(?:import|from) (asyncio|trio|anyio|sniffio)\b", re.MULTILINE)
-_ASYNC_DEF: Final = re.compile(rb"^[ \t]*(?:async def |def __await__)", re.MULTILINE)
+# Detection
 
 _code_names = functools.lru_cache(maxsize=4096)(CodeNames)
 

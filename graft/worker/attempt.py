@@ -1,4 +1,4 @@
-"""The state of a running attempt."""
+"""The state of a running attempt, and the preparation of its state updates."""
 
 from __future__ import annotations
 
@@ -38,7 +38,15 @@ from graft.worker.results import encode_result
 from graft.worker.secrets import PREFIX
 from graft.worker.spilled_inputs import InputLoader
 
-# Preparation of state updates for the reducers, which compute with plain JSON.
+if TYPE_CHECKING:
+    from graft.worker.files.output_claim import OutputClaim
+    from graft.worker.logs.redaction import Redactor
+    from graft.worker.python.current_step import PythonStep
+    from graft.worker.resources import WorkerResources
+
+EMPTY_TABLE: Tree = ("dict",)
+NO_LOG = StepLog(None, 0)
+_DENIED = re.compile("permission|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE)
 
 
 def reducible(fields: Sequence[StateField], data: bytes) -> bytes:
@@ -60,19 +68,6 @@ def _operand(reducer: str, value: Any) -> Any:
     if type(opened) is dict and TAG in opened:
         raise ExpressionError(f"the key `{TAG}` is reserved")
     return opened
-
-
-# The state of a running attempt.
-
-if TYPE_CHECKING:
-    from graft.worker.files.output_claim import OutputClaim
-    from graft.worker.logs.redaction import Redactor
-    from graft.worker.python.current_step import PythonStep
-    from graft.worker.resources import WorkerResources
-
-EMPTY_TABLE: Tree = ("dict",)
-NO_LOG = StepLog(None, 0)
-_DENIED = re.compile("permission|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE)
 
 
 class RunningAttempt:

@@ -1,4 +1,4 @@
-"""The resources that all attempts of a worker share."""
+"""The resources that all attempts of a worker share, including their concurrency limit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ from graft.worker.python.watchdogs import GilContention, LoopWatchdog
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
 
-# An adjustable concurrency limit for attempts.
+if TYPE_CHECKING:
+    from graft.worker.hosts.pool import HostedWorker
+    from graft.worker.kinds.http_client import HttpClient
 
 
 class AttemptSlots:
@@ -55,13 +57,6 @@ class AttemptSlots:
     def _wake_next(self) -> None:
         if self._queue.locked():
             self._next.unpark()
-
-
-# The resources that all attempts of a worker share.
-
-if TYPE_CHECKING:
-    from graft.worker.hosts.pool import HostedWorker
-    from graft.worker.kinds.http_client import HttpClient
 
 
 class Pausable(Protocol):

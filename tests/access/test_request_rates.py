@@ -30,7 +30,7 @@ async def test_a_client_waits_on_the_same_member_until_its_deadline(nursery, aut
         return channel.address
 
     def link(seconds):
-        return Link(["unix:a", "unix:b"], nursery, security=None, limits=Limits(), patience_seconds=seconds)
+        return Link(["unix:a", "unix:b"], nursery, security=None, limits=Limits(), retry_seconds=seconds)
 
     assert [await link(30).retry(attempt) for _ in range(2)] == ["unix:a"] * 2
     assert 10 <= trio.current_time() <= 20

@@ -182,14 +182,14 @@ def daily(catch_up: str) -> DeclaredSchedule:
 def test_nothing_is_due_before_its_time() -> None:
     assert next_due(daily("all"), START_MS, START_MS + DAY - 1) is None
     for catch_up in ("none", "last", "all"):
-        assert next_due(daily(catch_up), START_MS, START_MS + DAY) == Due(START_MS + DAY, waits=catch_up == "all")
+        assert next_due(daily(catch_up), START_MS, START_MS + DAY) == Due(START_MS + DAY, is_backfill=catch_up == "all")
 
 
 def test_after_a_week_of_downtime() -> None:
     now = START_MS + 7 * DAY + HOUR
     assert next_due(daily("none"), START_MS, now) == Due(START_MS + 7 * DAY, is_missed=True, missed=7)
-    assert next_due(daily("last"), START_MS, now) == Due(START_MS + 7 * DAY, missed=6, waits=True)
-    assert next_due(daily("all"), START_MS, now) == Due(START_MS + DAY, waits=True)
+    assert next_due(daily("last"), START_MS, now) == Due(START_MS + 7 * DAY, missed=6, is_backfill=True)
+    assert next_due(daily("all"), START_MS, now) == Due(START_MS + DAY, is_backfill=True)
 
 
 def test_run_within_the_lateness_limit_is_not_missed() -> None:

@@ -86,7 +86,7 @@ async def test_time_in_the_queue_counts_only_during_an_outage(autojump_clock, mo
             outcomes.append(error.message)
 
     async with trio.open_nursery() as channels:  # no attempt uses its channel, so none connects
-        connection = link.Link(["127.0.0.1:1"], channels, security=None, limits=servers.QUICK, patience_seconds=5)
+        connection = link.Link(["127.0.0.1:1"], channels, security=None, limits=servers.QUICK, retry_seconds=5)
         started_at = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(CALLERS):

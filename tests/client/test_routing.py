@@ -78,7 +78,7 @@ def connect(monkeypatch, nursery):
             members[address].closed += 1
 
         monkeypatch.setattr(link_module, "open_channel", open_fake)
-        return Link(list(members), nursery, security=None, limits=Limits(), patience_seconds=0)
+        return Link(list(members), nursery, security=None, limits=Limits(), retry_seconds=0)
 
     return connect
 
@@ -89,7 +89,7 @@ async def address_after(link, seconds):
     before = trio.current_time()
     await link.retry(request)
     assert trio.current_time() == before, "a request waited for rerouting"
-    await trio.sleep(routing.TIMEOUT_SECONDS + 1)
+    await trio.sleep(routing.PROBE_TIMEOUT_SECONDS + 1)
     return await link.retry(request)
 
 

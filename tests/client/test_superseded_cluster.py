@@ -32,7 +32,7 @@ async def start(channel, _):
 
 async def test_the_old_cluster_rejects_only_clients_of_the_new_one(nursery):
     def connect(*addresses):
-        return Link(addresses, nursery, security=None, limits=Limits(), patience_seconds=0)
+        return Link(addresses, nursery, security=None, limits=Limits(), retry_seconds=0)
 
     async with serve("first") as old, serve("third", "first", "second") as new:
         link = connect(*new.addresses, *old.addresses)

@@ -172,7 +172,7 @@ def test_items_become_uncertain_independently(driven: EngineHarness) -> None:
     assert driven.ended == {"r": "succeeded"}
 
 
-@pytest.mark.parametrize("did", [True, False])
+@pytest.mark.parametrize("had_effect", [True, False])
 def test_retry_requires_resolution_before_rerunning_once_step(driven: EngineHarness, had_effect: bool) -> None:
     driven.start(flow(task("a"), once("pay", needs=("a",)), task("b", needs=("pay",))))
     finish(driven, "a", "pay", "b")

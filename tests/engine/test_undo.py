@@ -217,7 +217,7 @@ def test_an_undo_that_gives_up_waits_for_a_person(driven: EngineHarness) -> None
     assert driven.ended == {"r": "failed"}
 
 
-@pytest.mark.parametrize("did", [True, False])
+@pytest.mark.parametrize("had_effect", [True, False])
 def test_failed_undo_can_be_resolved_manually(driven: EngineHarness, had_effect: bool) -> None:
     driven.start(flow(undone("a"), task("b", needs=("a",))))
     finish(driven, "a")

@@ -21,8 +21,8 @@ from graft.raft.log import OVERHEAD_BYTES
 MACHINE = {
     "HostSettings.hosts": "one a processor",
     "Config.max_version": "the core does not know the program",
-    "Offer.version": "nor does a driver without a server",
-    "Offer.resources": "the processors and the memory that are there",
+    "Capacity.version": "nor does a driver without a server",
+    "Capacity.resources": "the processors and the memory that are there",
     "WorkerSettings.log_dir": "below the data directory",
     "WorkerSettings.file_dir": "below the data directory",
 }
@@ -56,7 +56,7 @@ def test_default_settings_match_component_defaults(make: Any, tmp_path: Path) ->
     record = make(settings, *(more[name] for name in list(inspect.signature(make).parameters)[1:]))
     if attrs.has(type(record)):
         assert {
-            name: both for name, both in differing(record).items() if name not in {*MACHINE, "Offer.executors"}
+            name: both for name, both in differing(record).items() if name not in {*MACHINE, "Capacity.executors"}
         } == {}
 
 

@@ -580,7 +580,7 @@ async def test_shutdown_waits_for_running_calls() -> None:
         await release.wait()
         return graft_pb2.RunView()
 
-    async def request(channel: Channel) -> None:
+    async def ask(channel: Channel) -> None:
         answers.append(await get(channel))
 
     async with trio.open_nursery() as nursery:
@@ -617,7 +617,7 @@ async def test_shutdown_is_bounded_and_closes_connections() -> None:
         except Unreachable:
             outcomes.append("unreachable")
 
-    async def request(channel: Channel) -> None:
+    async def ask(channel: Channel) -> None:
         try:
             await get(channel, "slow")
         except Unreachable:

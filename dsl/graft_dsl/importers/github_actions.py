@@ -32,9 +32,52 @@ from graft_dsl.importers.github_scripts import (
 from graft_dsl.importers.validation import replace_invalid_parts
 from graft_dsl.reader.matrix import MAX_COMBINATIONS
 
-# Emulation of GitHub's job isolation: a failure skips only dependent jobs, and each job has its own workspace.
-
 Table = dict[str, Any]
+
+Scalar = str | int | float | bool | None
+Env = dict[str, Scalar] | str | None
+
+T = TypeVar("T")
+
+_EXPRESSION = re.compile(r"\$\{\{(.*?)\}\}", re.DOTALL)
+_STATUS_CALL = re.compile(r"\s*(always|failure|success|cancelled)\(\)\s*")
+_TYPES: Final = {"string": "string", "boolean": "bool", "number": "float", "choice": "string", "environment": "string"}
+_SHELLS: Final = {
+    "": ["bash", "-e", "-c"],
+    "bash": ["bash", "--noprofile", "--norc", "-eo", "pipefail", "-c"],
+    "sh": ["sh", "-e", "-c"],
+    "python": ["python3", "-c"],
+}
+"""GitHub's command line for each shell on Linux."""
+_NOT_NEEDED: Final = frozenset({"actions/checkout", "actions/cache"})
+"""Redundant, because a flow runs in its own directory and files persist between steps."""
+_CHECKOUT: Final = {
+    "repository": ("${{github.repository}}",),
+    "ref": ("${{github.ref}}", "${{github.sha}}"),
+    "path": (".", "./"),
+    "sparse-checkout": (),
+    "submodules": ("false",),
+    "lfs": ("false",),
+    "github-server-url": (),
+}
+"""The options of `actions/checkout` that select files, with the values that change nothing."""
+_STEP_KEYS: Final = frozenset(
+    {"id", "name", "if", "run", "shell", "env", "working-directory", "continue-on-error", "timeout-minutes"}
+)
+_TOOL: Final = re.compile(r"actions/setup-(\w+)")
+_UNSUPPORTED_JOB_KEYS: Final = {
+    "container": "steps run directly on the host, not in a container",
+    "services": "start the services before running the flow",
+    "outputs": "read the producing node's result as `NODE.out`",
+    "environment": 'protection rules are not imported; add a `wait = "approval"` node if needed',
+}
+_RUNNER_VARIABLE: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?[-+=])")
+"""Matches GitHub-only variables used without a default."""
+_INCOMPLETE: Final = f"{MARK}: this step is not fully translated. Complete it, then remove this line"
+_DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
+
+
+# Emulation of GitHub's job isolation: a failure skips only dependent jobs, and each job has its own workspace.
 
 
 def contain_failures(document: Table) -> None:
@@ -99,9 +142,6 @@ def _can_fail(node: Table) -> bool:
 # Validation of the parts of a workflow file that the importer relies on.
 #
 # Expressions are allowed almost everywhere, so strings are accepted in place of most lists and mappings.
-
-Scalar = str | int | float | bool | None
-Env = dict[str, Scalar] | str | None
 
 
 class WorkflowSchedule(TypedDict):
@@ -171,46 +211,7 @@ def check_shape(workflow: Any) -> None:
             raise UsageError(f"the number {value} has more than 64 bits", hint="quote it to use it as a string")
 
 
-# The GitHub Actions importer.
-
-T = TypeVar("T")
-
-_EXPRESSION = re.compile(r"\$\{\{(.*?)\}\}", re.DOTALL)
-_STATUS_CALL = re.compile(r"\s*(always|failure|success|cancelled)\(\)\s*")
-_TYPES: Final = {"string": "string", "boolean": "bool", "number": "float", "choice": "string", "environment": "string"}
-_SHELLS: Final = {
-    "": ["bash", "-e", "-c"],
-    "bash": ["bash", "--noprofile", "--norc", "-eo", "pipefail", "-c"],
-    "sh": ["sh", "-e", "-c"],
-    "python": ["python3", "-c"],
-}
-"""GitHub's command line for each shell on Linux."""
-_NOT_NEEDED: Final = frozenset({"actions/checkout", "actions/cache"})
-"""Redundant, because a flow runs in its own directory and files persist between steps."""
-_CHECKOUT: Final = {
-    "repository": ("${{github.repository}}",),
-    "ref": ("${{github.ref}}", "${{github.sha}}"),
-    "path": (".", "./"),
-    "sparse-checkout": (),
-    "submodules": ("false",),
-    "lfs": ("false",),
-    "github-server-url": (),
-}
-"""The options of `actions/checkout` that select files, with the values that change nothing."""
-_STEP_KEYS: Final = frozenset(
-    {"id", "name", "if", "run", "shell", "env", "working-directory", "continue-on-error", "timeout-minutes"}
-)
-_TOOL: Final = re.compile(r"actions/setup-(\w+)")
-_UNSUPPORTED_JOB_KEYS: Final = {
-    "container": "steps run directly on the host, not in a container",
-    "services": "start the services before running the flow",
-    "outputs": "read the producing node's result as `NODE.out`",
-    "environment": 'protection rules are not imported; add a `wait = "approval"` node if needed',
-}
-_RUNNER_VARIABLE: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?[-+=])")
-"""Matches GitHub-only variables used without a default."""
-_INCOMPLETE: Final = f"{MARK}: this step is not fully translated. Complete it, then remove this line"
-_DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
+# Translation
 
 
 def import_workflow(workflow: Mapping[str, Any], stem: str) -> Draft:

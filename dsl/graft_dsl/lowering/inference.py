@@ -1,4 +1,4 @@
-"""Infer the Python type of one expression, and rewrite the operations that need it."""
+"""Inference of the Python type of one expression, with rewrites of the operations that need it."""
 
 from __future__ import annotations
 
@@ -32,10 +32,15 @@ from graft.plan.types import assignable, kind
 from graft_dsl.expressions import Parsed, Problem
 from graft_dsl.lowering.rules import IN_TASK, Resolution, UnsupportedOperation, resolve_operation
 
-# Type the calls of date functions. They always use the `python` form, which requires members that have them.
-
 _SAMPLES: Final = {"date": "2000-01-01", **dict.fromkeys(("datetime", "zoned", "str", "Any"), "2000-01-01T00:00:00Z")}
 _NUMBERS: Final = frozenset({"timedelta", "int", "float"})
+
+Typed = tuple[Tree, PythonType]
+_WITHOUT_FIELDS: Final = frozenset({"Decimal", "date", "datetime", "time", "timedelta", "UUID", "bytes"})
+_LOGIC: Final = {"bit_and": "and", "bit_or": "or"}
+
+
+# Date functions. They always use the `python` form, which requires members that have them.
 
 
 def resolve_date_call(call: Tree, types: Sequence[PythonType]) -> Resolution:
@@ -74,11 +79,7 @@ def _check_literals(call: Tree, type_: PythonType) -> None:
             raise ExpressionError(error.message.replace(_SAMPLES["date"], "a date")) from None
 
 
-# Infer the Python type of one expression, and rewrite the operations that need it.
-
-Typed = tuple[Tree, PythonType]
-_WITHOUT_FIELDS: Final = frozenset({"Decimal", "date", "datetime", "time", "timedelta", "UUID", "bytes"})
-_LOGIC: Final = {"bit_and": "and", "bit_or": "or"}
+# Expressions
 
 
 class ExpressionLowering:

@@ -1,7 +1,10 @@
-"""Execution of flow functions.
+"""Execution of flow functions, within time limits.
 
 User code may raise, exit or hang. Each of these becomes a diagnostic at the user's line, with Graft and library frames
 removed.
+
+Importing large libraries on a cold machine takes much longer than any flow function should, so imports have a separate
+limit. That includes the imports inside a flow function, which a periodic timer recognizes by the call stack.
 """
 
 from __future__ import annotations
@@ -26,12 +29,14 @@ from graft_dsl.python.references import RUNTIME_VALUE, Misuse, Reference
 from graft_dsl.python.steps import FlowFunction, PlannedScope
 from graft_dsl.suggest import closest, format_names, quoted
 
-# Time limits for building a flow.
-#
-# Importing large libraries on a cold machine takes much longer than any flow function should, so imports have a
-# separate limit. That includes the imports inside a flow function, which a periodic timer recognizes by the call stack.
-
 SAMPLE_SECONDS: Final = 0.25
+
+MAX_CALLERS: Final = 3
+REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, PlannedScope, *Reference.__subclasses__()))
+_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
+
+
+# Time limits
 
 
 class BuildTimeout(BaseException):
@@ -81,11 +86,7 @@ def _is_importing(frame: FrameType | None) -> bool:
     return False
 
 
-# Execution of flow functions.
-
-MAX_CALLERS: Final = 3
-REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, PlannedScope, *Reference.__subclasses__()))
-_INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
+# Building
 
 
 def build_flow(

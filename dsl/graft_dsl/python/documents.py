@@ -78,6 +78,27 @@ from graft_dsl.reader.params import NULL
 from graft_dsl.suggest import closest, format_names, with_article
 from graft_dsl.toml.locations import Path as KeyPath
 
+_ALL = (Exception, BaseException)
+
+MAX_NESTING: Final = 40
+LITERAL: Final = (Condition, DatetimeTemplate, DurationTemplate, Text, IntegerTemplate)
+"""Shapes whose strings are written without escaping `${`."""
+
+MAX_SEARCHED: Final = 10_000
+"""Bounds the search for `${…}`, since containers may be cyclic."""
+
+MAX_CAST_CHARS: Final = 4000
+"""Keeps a literal and its type below the length limit of an expression."""
+
+_HERE: Final = Path()
+_TEMPLATE: Final = re.compile(r"\$\{[^{}]{1,80}\}")
+_RAW = Text()
+_SHAPES: Final[dict[str, Shape]] = {
+    **{name: kind.shape for name, kind in KINDS.items()},
+    **{name: modifier.shape for name, modifier in MODIFIERS.items()},
+}
+
+
 # Find the reads of a sub-flow's single return value through a scope.
 #
 # Calling a sub-flow unwraps its `result` output, but the result of a scope holds the whole record of outputs. Released
@@ -139,8 +160,6 @@ def _wraps_result(node: RecordedNode | None) -> bool:
 #
 # An error records only its own class name, so a class in `catch` or `retry` is expanded to its subclasses. To be
 # independent of other imports, only subclasses named in the class's module or the flow's module count.
-
-_ALL = (Exception, BaseException)
 
 
 def error_pattern(cls: type[Any]) -> str:
@@ -211,25 +230,7 @@ def _public_name(cls: type[Any]) -> str:
     return f"{_package(cls) if is_exported else cls.__module__}.{cls.__qualname__}"
 
 
-# Conversion of a recorded flow to the equivalent TOML document.
-
-MAX_NESTING: Final = 40
-LITERAL: Final = (Condition, DatetimeTemplate, DurationTemplate, Text, IntegerTemplate)
-"""Shapes whose strings are written without escaping `${`."""
-
-MAX_SEARCHED: Final = 10_000
-"""Bounds the search for `${…}`, since containers may be cyclic."""
-
-MAX_CAST_CHARS: Final = 4000
-"""Keeps a literal and its type below the length limit of an expression."""
-
-_HERE: Final = Path()
-_TEMPLATE: Final = re.compile(r"\$\{[^{}]{1,80}\}")
-_RAW = Text()
-_SHAPES: Final[dict[str, Shape]] = {
-    **{name: kind.shape for name, kind in KINDS.items()},
-    **{name: modifier.shape for name, modifier in MODIFIERS.items()},
-}
+# Documents
 
 
 @frozen

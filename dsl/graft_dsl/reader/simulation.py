@@ -48,10 +48,17 @@ from graft_dsl.kinds.commands import tree
 from graft_dsl.reader.values import INVALID, ValueReader
 from graft_dsl.suggest import quoted
 
-# The checks for the `[sim]` keys that concern real tasks: `http`, `setup`, `snapshot` and `ignore`.
-
 _PREFIX = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]+)?(/[^\s?#*]*)?")
 _TARGET = re.compile(r"[\w.-]+:[\w.]+")
+
+_RUN: Any = ("record", (*RUN[1][:2], ("status", RUN_STATUS)))
+_NEXT: Any = ("list", ("record", (("node", "string"), ("with", ("optional", "record")))))
+_WAIT_ERRORS = ("rejected", NO_ANSWER)
+
+SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
+
+
+# Keys for real tasks: `http`, `setup`, `snapshot` and `ignore`.
 
 
 def check_environment(flow: FlowDecl) -> None:
@@ -87,11 +94,7 @@ def build_environment(flow: FlowDecl) -> TaskEnvironment:
     return TaskEnvironment(routes, sim.get("setup", ""), sim.get("snapshot", ""), tuple(sim.get("ignore", ())))
 
 
-# The reader and checks for `[sim]`, which is not part of the plan.
-
-_RUN: Any = ("record", (*RUN[1][:2], ("status", RUN_STATUS)))
-_NEXT: Any = ("list", ("record", (("node", "string"), ("with", ("optional", "record")))))
-_WAIT_ERRORS = ("rejected", NO_ANSWER)
+# Reading
 
 
 def read_simulation(values: ValueReader, flow: FlowDecl, value: Any) -> None:
@@ -112,9 +115,6 @@ def read_simulation(values: ValueReader, flow: FlowDecl, value: Any) -> None:
 def _count_models(sim: dict[str, Any]) -> int:
     tables = [table for key in ("mock", "http") if isinstance(table := sim.get(key), dict)]
     return sum(isinstance(entry, dict) and "model" in entry for table in tables for entry in table.values())
-
-
-SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
 
 
 # Names

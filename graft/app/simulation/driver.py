@@ -148,7 +148,7 @@ class TierRuns:
 
 @frozen
 class SweepSummary:
-    """The coverage of a sweep. `finding_count` counts the findings, and `reruns` holds the full-tier results, if any."""
+    """The coverage of a sweep. `reruns` holds the full-tier results, if any."""
 
     sweep: FlowSweep
     missing: Sequence[str]

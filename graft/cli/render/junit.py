@@ -23,7 +23,7 @@ def write_junit(
 
     Gaps and warnings are skipped tests, or failures with `--strict`.
     """
-    cases = [*RULES, *(f"{invariant.moment}: {invariant.text}" for invariant in simulation.invariants)]
+    cases = [*RULES, *(f"{invariant.kind}: {invariant.text}" for invariant in simulation.invariants)]
     failures = {(flow, name): "" for name in cases}
     for run in runs:
         if (finding := run.finding) is not None:

@@ -19,7 +19,7 @@ from graft.sim.full.protection import Protection
 
 @frozen
 class Assessment:
-    """The overall result of a simulation. `finding_count` counts the findings, and `summary` is None for a single run."""
+    """The overall result of a simulation. `summary` is None for a single run."""
 
     coverage: CoverageReport
     finding_count: int = 0

@@ -1,7 +1,11 @@
-"""The attempts of a member that run as external jobs.
+"""The attempts of a member that run as external jobs, and the removal of settled jobs.
 
-Each has a task that stages the job, waits for the tracker's verdict and collects the outcome. Cancelling that task only
-detaches from the job. A job is stopped only if the committed state says so, in `Step.ending`.
+Each attempt has a task that stages the job, waits for the tracker's verdict and collects the outcome. Cancelling it
+only detaches from the job. A job is stopped only if the committed state says so, in `Step.ending`.
+
+Jobs are removed once their attempts have settled, including the orphans that a crash or `graft resolve` left behind.
+Only the applied state decides what is removed. A settled job never becomes live again, so a member with a stale state
+or no lease cannot remove one that its successor needs.
 """
 
 from __future__ import annotations
@@ -52,11 +56,6 @@ from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.python.exceptions import unwrap_group
 
-# Removal of jobs whose attempts have settled, including the orphans that a crash or `graft resolve` left behind.
-#
-# Only the applied state decides what is removed. A settled job never becomes live again, so a member with a stale state
-# or no lease cannot remove one that its successor needs.
-
 POLL_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 60.0
 LISTING_SECONDS: Final = 300.0
@@ -65,6 +64,16 @@ SHORT_EXIT_SECONDS: Final = 3.0  # and for unstarted ones or those of earlier pr
 EXPIRY_MS: Final = 7 * 86_400_000  # until a job that cannot be removed is forgotten
 
 log = logging.getLogger("graft.executors")
+
+REPORT_SECONDS: Final = 1.0  # statuses are batched, so short jobs cost no log entry
+MAX_REPORTS: Final = 1000  # per log entry
+MAX_RETRY_SECONDS: Final = 10.0
+CLOSE_SECONDS: Final = 30.0
+CACHED_CONTEXTS: Final = 256
+VANISHED: Final = Verdict("uncertain", reason="its job may have run, but is no longer in the job store")
+
+
+# Removing jobs
 
 
 class Reaper:
@@ -174,14 +183,7 @@ def project_of(base: str) -> Path:
     return Path() if split_base(base) else Path(base_directory(base))
 
 
-# The attempts of a member that run as external jobs.
-
-REPORT_SECONDS: Final = 1.0  # statuses are batched, so short jobs cost no log entry
-MAX_REPORTS: Final = 1000  # per log entry
-MAX_RETRY_SECONDS: Final = 10.0
-CLOSE_SECONDS: Final = 30.0
-CACHED_CONTEXTS: Final = 256
-VANISHED: Final = Verdict("uncertain", reason="its job may have run, but is no longer in the job store")
+# Running jobs
 
 
 class _Vanished(Exception):

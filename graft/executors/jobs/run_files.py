@@ -2,6 +2,9 @@
 
 A snapshot is taken for each job, because earlier steps may have written files. It follows the rules for bundles, and
 also includes whatever earlier jobs of the run have written.
+
+Opening a file that a snapshot omits is an error, but a file pattern just matches less, so the patterns that a step
+spells out are checked before it runs.
 """
 
 from __future__ import annotations
@@ -45,9 +48,13 @@ from graft.usercode.environments.uv_settings import redact_credentials
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
 
-# The files that give access to a project's engines, which jobs must not receive.
-
 PATH_SETTINGS: Final = ("kubeconfig", "pod_template", "tls_cert", "tls_key")
+
+MAX_INPUT_BYTES: Final = 4096  # larger inputs are data
+_WORD: Final = re.compile(r"[\w./*?-]+")
+_LISTINGS: Final = {"find", "ls", "listdir", "scandir", "iterdir", "walk", "glob", "rglob"}
+
+CLOCK_LAG_NS = 10_000_000  # of file timestamps
 
 
 def credential_files(base: Path, variables: Mapping[str, str]) -> Iterator[Path]:
@@ -64,13 +71,7 @@ def credential_files(base: Path, variables: Mapping[str, str]) -> Iterator[Path]
                 yield file.parent / os.path.expanduser(name)
 
 
-# The file patterns that a step spells out.
-#
-# Opening a file that a copy omits is an error, but a pattern just matches less, so it is checked before the step runs.
-
-MAX_INPUT_BYTES: Final = 4096  # larger inputs are data
-_WORD: Final = re.compile(r"[\w./*?-]+")
-_LISTINGS: Final = {"find", "ls", "listdir", "scandir", "iterdir", "walk", "glob", "rglob"}
+# File patterns
 
 
 def file_patterns(node: Node, inputs: bytes, base: Path) -> set[str]:
@@ -113,9 +114,7 @@ def _parse_function(source: bytes, name: str) -> list[ast.AST]:
     return nodes
 
 
-# Snapshots of a run's flow directory and scratch directory, for jobs that cannot reach them.
-
-CLOCK_LAG_NS = 10_000_000  # of file timestamps
+# Snapshots
 
 
 @frozen

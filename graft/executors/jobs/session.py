@@ -1,6 +1,9 @@
 """A worker host with its private directories, which runs the jobs of one run one after another.
 
 User code never runs in the runner's own process, so a step that hangs or crashes cannot keep it from reporting.
+
+A *mirror* is a job's copy of its run's directories. Each file is at its original absolute path below the mirror's root.
+Relative paths therefore keep their meaning, and absolute ones are translated by adding or removing a prefix.
 """
 
 from __future__ import annotations
@@ -51,10 +54,7 @@ from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SupervisorClient
 from graft.worker.settings import HostSettings, WorkerSettings
 
-# A job's copy of its run's directories.
-#
-# Each file is at its original absolute path below the mirror's root. Relative paths therefore keep their meaning, and
-# absolute ones are translated by adding or removing a prefix.
+# The mirror
 
 
 class Mirror:
@@ -136,9 +136,6 @@ def _with_parents(manifest: Manifest) -> Manifest:
     return entries
 
 
-# Temporary directories of runners. Each is locked while in use, so a later runner can remove abandoned ones.
-
-
 @contextmanager
 def session_directory() -> Iterator[Path]:
     """Create a private directory, and remove those of this user's killed runners. Raises OSError."""
@@ -160,7 +157,7 @@ def session_directory() -> Iterator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-# A worker host with its private directories, which runs the jobs of one run one after another.
+# Sessions
 
 
 class Session:

@@ -24,6 +24,11 @@ from graft.statuses import FINAL
 
 REMOVAL_BATCH_SIZE: Final = 200  # runs per command
 
+INTERVAL_SECONDS: Final = 60.0
+IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
+SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
+CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
+
 
 def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]:
     """Split the runs into batches. Hooks go first, because removing a run frees the id that theirs derive from."""
@@ -38,12 +43,6 @@ def removal_batches(view: StateView, runs: Sequence[Run]) -> list[Sequence[Run]]
 def removal_command(runs: Sequence[Run], **stamp: int) -> RemoveRuns:
     """Build a command that removes the runs unless they have since been reopened."""
     return RemoveRuns(tuple((run.no, run.generation) for run in runs), **stamp)
-
-
-INTERVAL_SECONDS: Final = 60.0
-IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
-SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
-CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
 
 
 class Pruner(MemberObserver):

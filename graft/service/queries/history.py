@@ -155,6 +155,8 @@ class RunReader:
                 if count % CHECKPOINT_INTERVAL == 0:
                     await self._checkpoint()
 
+    found = search  # the released name
+
     def log_chunks(self, run_id: str) -> list[bytes]:
         """Return the records of a run's archived logs. Raises UnknownRun."""
         return self._view.log_chunks(self._run(run_id).no)

@@ -1,4 +1,4 @@
-"""The command line of the engine simulator, `python -m graft.sim --engine`."""
+"""The command line of the engine simulator, `python -m graft.sim --engine`, and the shrinking of failed trials."""
 
 from __future__ import annotations
 
@@ -20,7 +20,14 @@ from graft.sim.engine.trial import KINDS, Trial, draw, draw_with_placement, load
 from graft.sim.shrinking import Shrinker
 from graft.sim.sweeps import BLOCK, make_parser, map_blocks, select_seeds
 
-# Simplifications of engine trials: fewer faults, nodes and node options.
+MIN_SEEDS_FOR_COVERAGE = 2_000
+"""The number of seeds that must cover every fault kind."""
+
+PLACEMENT_INTERVAL = 4
+"""The default sweep also runs the placement trial of one seed in this many."""
+
+DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement}
+"""The variants of a seed's trial, by the option that selects them."""
 
 
 def shrink_trial(result: TrialResult, runs: int = 2000) -> TrialResult:
@@ -82,18 +89,6 @@ def _with_defaults(record: Any, names: tuple[str, ...]) -> Iterator[Any]:
 
 def _with(record: Any, name: str, value: Any) -> Any:
     return evolve(record, **{name: value})
-
-
-# The command line of the engine simulator, `python -m graft.sim --engine`.
-
-MIN_SEEDS_FOR_COVERAGE = 2_000
-"""The number of seeds that must cover every fault kind."""
-
-PLACEMENT_INTERVAL = 4
-"""The default sweep also runs the placement trial of one seed in this many."""
-
-DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement}
-"""The variants of a seed's trial, by the option that selects them."""
 
 
 def main(args: list[str]) -> int:

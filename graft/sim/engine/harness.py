@@ -1,4 +1,4 @@
-"""An engine test harness with an in-memory log and store, restarts, and tracking of outstanding effects.
+"""An engine test harness: an in-memory log and store, restarts, and models of effects, affinity and the cache.
 
 Unit tests call it directly, and `graft.sim.engine.world` drives it from an event heap.
 """
@@ -81,7 +81,13 @@ from graft.plan.state import apply_reducers
 from graft.sim.engine.effects import EffectModel
 from graft.statuses import APPROVAL, FINAL
 
-# An independent check of required affinity rules, from the plan and the attempts that were started.
+Stored = dict[tuple[str, bytes], bytes]
+
+MEMBER = "m"
+NON_STATUS_EVENTS = ("caught", "answered")  # events that do not change a status
+EARLY = ("any_succeeded", "any_failed")  # joins that do not wait for every need
+
+read_added = lru_cache(maxsize=64)(added_graph)
 
 
 class AffinityModel:
@@ -179,11 +185,6 @@ def check_spread_counts(state: State, stored: dict[tuple[str, bytes], bytes]) ->
     assert actual == expected, f"the spread counts are {actual}, but the steps give {expected}"
 
 
-# An independent model of the result cache, for comparison with the store.
-
-Stored = dict[tuple[str, bytes], bytes]
-
-
 @frozen
 class CacheEntry:
     value: bytes | None
@@ -231,20 +232,10 @@ class CacheModel:
             ), f"{entry}"
 
 
-# An engine test harness with an in-memory log and store, restarts, and tracking of outstanding effects.
-
-MEMBER = "m"
-NON_STATUS_EVENTS = ("caught", "answered")  # events that do not change a status
-EARLY = ("any_succeeded", "any_failed")  # joins that do not wait for every need
-
-
 @lru_cache(maxsize=64)
 def read_plan(data: bytes, hash: str) -> PlanGraph:
     """Decode a plan, with caching because that is slower than most commands."""
     return plan_graph(decode(data), hash)
-
-
-read_added = lru_cache(maxsize=64)(added_graph)
 
 
 class EngineHarness:

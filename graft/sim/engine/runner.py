@@ -1,4 +1,4 @@
-"""Execution of one engine trial."""
+"""Execution of one engine trial, with additional invariants where members have regions and prices."""
 
 from __future__ import annotations
 
@@ -23,9 +23,11 @@ from graft.sim.engine.world import EngineWorld, key_of
 from graft.sim.patches import patched
 from graft.sim.rng import stream
 
-# An engine simulation whose members have regions and prices, with invariants for ranking and costs.
-
 BLOB: Final = b'{"size":5000000,"sha256":"%b","kept":true}' % (b"a" * 64)
+
+MAX_COMMANDS = 6000
+ROUNDS = 60
+BATCHES = (1, 2, 3, items.BATCH)  # generated maps have at most four items
 
 
 class RankingWorld(EngineWorld):
@@ -107,13 +109,6 @@ class RankingWorld(EngineWorld):
         charged = {effect.run: effect.cost for effect in applied.effects if isinstance(effect, Happened)}
         for run in sorted({*charged, *expected}):
             assert math.isclose(charged.get(run, 0), expected[run]), f"charged {charged}, expected {expected}"
-
-
-# Execution of one engine trial.
-
-MAX_COMMANDS = 6000
-ROUNDS = 60
-BATCHES = (1, 2, 3, items.BATCH)  # generated maps have at most four items
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""The input of an engine simulation: a plan and its faults."""
+"""The input of an engine simulation: a plan, its faults, and optionally affinity rules, regions and prices."""
 
 from __future__ import annotations
 
@@ -94,9 +94,6 @@ def draw(seed: int) -> Trial:
         for _ in range(rng.below(MAX_FAULTS))
     ]
     return evolve(trial, faults=tuple(sorted(faults, key=lambda fault: fault.delay_us)))
-
-
-# Trials with affinity rules, regions and prices. They extend the ordinary trial of a seed.
 
 
 def draw_with_placement(seed: int) -> Trial:

@@ -1,4 +1,4 @@
-"""A simulated engine, and a model of the job runner that records what really happened."""
+"""A simulated engine and job store, and a model of the job runner that records what really happened."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from graft.executors.layout import DUPLICATE_EXIT_CODE, claim_name, outcome_name
 from graft.plan.error_types import PREEMPTED, UNSCHEDULABLE
 from graft.sim.executors.conditions import Conditions, Violation
 
-# An in-memory job store whose reads can lag, as on NFS.
+T = TypeVar("T")
 
 
 class SimulatedJobStore:
@@ -54,11 +54,6 @@ class SimulatedJobStore:
 
     def _is_visible(self, name: str) -> bool:
         return trio.current_time() >= self.visible_at.get(name, 0)
-
-
-# A simulated engine, and a model of the job runner that records what really happened.
-
-T = TypeVar("T")
 
 
 @define(eq=False)

@@ -3,6 +3,10 @@
 A crash disconnects the adapters before it cancels the tasks, so cleanup code cannot reach the disk or the network.
 Mocked steps run outside the process, like worker hosts: they continue while it is suspended, and stop when its lease
 expires.
+
+Artifacts are replicated by the production code (`graft.member.cluster.files`), over in-memory stores. In some runs
+every successful attempt stores an artifact, and members collect garbage continuously. An artifact must survive both
+before and after a result references it.
 """
 
 from __future__ import annotations
@@ -62,13 +66,21 @@ from graft.worker.attempt import RunningAttempt
 from graft.worker.python.exceptions import classify_exception, unwrap_group
 from graft.worker.worker import Worker
 
-# The production artifact replication (`graft.member.cluster.files`) over in-memory stores and the simulated network.
-#
-# In some runs every successful attempt stores an artifact, and members collect garbage continuously. An artifact must
-# survive both before and after a result references it.
-
 COLLECT_SECONDS: Final = 0.5  # mean interval between garbage collections
 COPY_SECONDS: Final = 0.005  # maximum transfer latency
+
+SETTINGS: Final = WorkerSettings(capture_print=False)
+LATE_SECONDS: Final = 0.5  # steps are killed this long after the lease expires
+STOP_SECONDS: Final = 60.0  # upper bound on the time to stop a step
+DISKS_US: Final = (100, 300, 3_000)  # mean write latency; the first two are fast enough to sync inline
+READ_US: Final = 20  # time to read one message
+SHORT_LOG: Final = 1  # retained entries; forces snapshots for lagging members
+
+process_of: ContextVar[TrioProcess | None] = ContextVar("process_of", default=None)
+"""The process that owns the current task."""
+
+
+# Artifact replication
 
 
 class ArtifactHost(Protocol):
@@ -135,17 +147,7 @@ class ProcessFiles:
                 assert 2 * count > len(members), f"only {count} of {len(members)} members have a referenced artifact"
 
 
-# A full-tier member process: the production `ClusterMember` and worker on simulated adapters.
-
-SETTINGS: Final = WorkerSettings(capture_print=False)
-LATE_SECONDS: Final = 0.5  # steps are killed this long after the lease expires
-STOP_SECONDS: Final = 60.0  # upper bound on the time to stop a step
-DISKS_US: Final = (100, 300, 3_000)  # mean write latency; the first two are fast enough to sync inline
-READ_US: Final = 20  # time to read one message
-SHORT_LOG: Final = 1  # retained entries; forces snapshots for lagging members
-
-process_of: ContextVar[TrioProcess | None] = ContextVar("process_of", default=None)
-"""The process that owns the current task."""
+# The member
 
 
 @frozen

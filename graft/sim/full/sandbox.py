@@ -36,13 +36,20 @@ from graft.sim.full.http.messages import Sender
 from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
 from graft.sim.patches import Replacement, patched
 
-# The audit events (PEP 578) by which a real task would change something outside the simulation.
-
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
 SQL_READS: Final = frozenset(
     getattr(sqlite3, f"SQLITE_{action}") for action in ("SELECT", "READ", "FUNCTION", "RECURSIVE", "TRANSACTION")
 )
+
+JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
+HINT: Final = (
+    f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
+    "`tempfile`, and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
+)
+
+
+# The audit events (PEP 578) by which a real task would change something outside the simulation.
 
 
 def _absolute(path: Any, dir_fd: int | None = None) -> Path:
@@ -152,13 +159,7 @@ RULES: Final[dict[str, Callable[..., str | None]]] = {
 `sandbox` raises the few events that Python lacks."""
 
 
-# Keeps real tasks (`real = true`) away from the user's data and services.
-
-JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
-HINT: Final = (
-    f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
-    "`tempfile`, and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
-)
+# Confinement
 
 
 class OperationBlocked(RuntimeError):

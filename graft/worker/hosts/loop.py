@@ -27,9 +27,12 @@ from graft.worker.settings import WorkerSettings
 from graft.worker.spill_file import SpilledValue, SpillFile
 from graft.worker.worker import Worker, open_worker
 
-# A host's outgoing buffer. Steps may produce results faster than the member reads them.
-
 FULL_BYTES: Final = 4 << 20
+
+READ_BYTES = 1 << 16
+LEASE_POLL_SECONDS = 0.2  # Trio's clock may stop during suspend, unlike the lease clock
+
+LEASE_EXPIRED = "the member's lease expired while the step was running"
 
 
 class SendBuffer:
@@ -75,12 +78,6 @@ class SendBuffer:
         while self._overflow and len(self._buffer) < FULL_BYTES:
             frame = self._overflow.popleft()
             self._buffer += self._file.take(frame) if isinstance(frame, SpilledValue) else frame
-
-
-# The main loop of a worker host, which turns messages into attempts and outcomes into messages.
-
-READ_BYTES = 1 << 16
-LEASE_POLL_SECONDS = 0.2  # Trio's clock may stop during suspend, unlike the lease clock
 
 
 class HostLoop:
@@ -274,9 +271,6 @@ class HostLoop:
             while self._out:
                 await trio.lowlevel.wait_writable(self._channel)
                 self._push()
-
-
-LEASE_EXPIRED = "the member's lease expired while the step was running"
 
 
 async def serve(

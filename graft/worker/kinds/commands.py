@@ -2,6 +2,10 @@
 
 Stdin is an anonymous file, so it needs no feeder task and the program may ignore it. The supervisor forwards output,
 including during the grace period after cancellation.
+
+A script must stop at the first error, and a pipe must not hide one. So the default shell is `bash -euo pipefail -c`
+where bash is installed, and `sh -eu -c` elsewhere. It depends on the machine and not on the PATH of the step, so all
+steps of a member use the same shell.
 """
 
 from __future__ import annotations
@@ -38,10 +42,25 @@ from graft.worker.processes.supervisor_client import OutputCallback, SpawnFailed
 from graft.worker.python.process_state import copy_environment
 from graft.worker.results import decode_json, split_lines
 
-# Bounded buffers for the output of a running program.
-
 TAIL_BYTES = 8 * 1024
 TAIL_LINES = 20
+
+BASH: Final = ("-euo", "pipefail", "-c")
+SH: Final = ("/bin/sh", "-eu", "-c")
+BASH_PATHS: Final = ("/bin/bash", "/usr/bin/bash", "/usr/local/bin/bash")
+
+NAME: Final = "GRAFT_STATE"
+
+CLOSE_SECONDS = 5.0  # time for a killed group to exit
+
+_SPAWN_ERRORS = {
+    errno.ENOENT: (127, "command not found"),
+    errno.ENOTDIR: (127, "command not found"),
+    errno.EACCES: (126, "permission denied"),
+}
+
+
+# Bounded buffers for the output of a running program.
 
 
 class Capture:
@@ -98,15 +117,7 @@ class Tail:
         return "\n".join(lines[-TAIL_LINES:])
 
 
-# The default shell for `run`.
-#
-# A script must stop at the first error, and a pipe must not hide one. So the default is `bash -euo pipefail -c` where
-# bash is installed, and `sh -eu -c` elsewhere. It depends on the machine and not on the PATH of the step, so all steps
-# of a member use the same shell.
-
-BASH: Final = ("-euo", "pipefail", "-c")
-SH: Final = ("/bin/sh", "-eu", "-c")
-BASH_PATHS: Final = ("/bin/bash", "/usr/bin/bash", "/usr/local/bin/bash")
+# The default shell
 
 
 @cache
@@ -117,11 +128,6 @@ def default_shell() -> tuple[str, ...]:
             return (candidate, *BASH)
     path = shutil.which("bash")
     return (os.path.abspath(path), *BASH) if path else SH
-
-
-# The `$GRAFT_STATE` file, to which a command writes its state update as a JSON object.
-
-NAME: Final = "GRAFT_STATE"
 
 
 async def make_state_file(attempt: RunningAttempt) -> str:
@@ -157,15 +163,7 @@ def read_state_file(path: str) -> Any:
     return decode_json(data, f"the content of ${NAME}") if data.strip() else {}
 
 
-# The handler for `run` and `exec` nodes, which run a supervised program in its own process group.
-
-CLOSE_SECONDS = 5.0  # time for a killed group to exit
-
-_SPAWN_ERRORS = {
-    errno.ENOENT: (127, "command not found"),
-    errno.ENOTDIR: (127, "command not found"),
-    errno.EACCES: (126, "permission denied"),
-}
+# The handler
 
 
 class PreparedCommand(msgspec.Struct, frozen=True):

@@ -1,4 +1,7 @@
-"""Reject a result that later expressions would misread, because the compiler did not know its Python type."""
+"""Checks of the values that pass between Python tasks and expressions.
+
+A result is rejected if later expressions would misread it, because the compiler did not know its Python type.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,22 @@ from graft.usercode.signatures import result_annotation, result_type, signature
 from graft.usercode.structuring import IsInstance, is_reset_by_hook
 from graft.worker.failures import StepFailure
 
-# Classification of arguments as serialized instances or constructor input.
+_DIFFERING: Final = {
+    "Decimal": {"==", "<", "sort", "+", "-", "//", "%", "&", "~", "fmt", "task"},
+    "set": {"==", "<", "sort", "-", "&"},
+}
+"""The classes of operations that give a different result on the stored form of a type."""
+_DIFFERING_IN_PYTHON: Final = _DIFFERING | {
+    "bytes": {"<", "sort", "+", "len"},
+    "timedelta": {"//"},
+    "key": {"==", "<", "sort", "+"},
+    "Flag": {"~"},
+    "object": {"==", "<", "sort", "len"},
+    "Path": {"<"},
+}
+_COMPARISONS: Final = ("==", "<", "sort")
+_DECIMAL: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?(E[-+][0-9]{1,6})?")
+_PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, base: Path) -> dict[str, IsInstance]:
@@ -57,26 +75,6 @@ def _is_returned(targets: tuple[str, ...], base: Path, cls: type) -> bool:
 def class_names(type_: PythonType) -> set[str]:
     """Return the names of the user's classes in a type."""
     return {type_.label}.union(*map(class_names, type_.args)) - {""}
-
-
-# Reject a result that later expressions would misread, because the compiler did not know its Python type.
-
-_DIFFERING: Final = {
-    "Decimal": {"==", "<", "sort", "+", "-", "//", "%", "&", "~", "fmt", "task"},
-    "set": {"==", "<", "sort", "-", "&"},
-}
-"""The classes of operations that give a different result on the stored form of a type."""
-_DIFFERING_IN_PYTHON: Final = _DIFFERING | {
-    "bytes": {"<", "sort", "+", "len"},
-    "timedelta": {"//"},
-    "key": {"==", "<", "sort", "+"},
-    "Flag": {"~"},
-    "object": {"==", "<", "sort", "len"},
-    "Path": {"<"},
-}
-_COMPARISONS: Final = ("==", "<", "sort")
-_DECIMAL: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?(E[-+][0-9]{1,6})?")
-_PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class _Located(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from graft.storage import read_lock_owner
-from graft.storage.lock import Holder
+from graft.storage.lock import LockOwner
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import graft_process
@@ -157,7 +157,7 @@ def test_scheduler_crash_neither_skips_nor_repeats_runs(graft: Graft, tmp_path: 
     def has(count: int) -> bool:
         return len(scheduled_times()) >= count
 
-    def is_gone(lock_owner: Holder) -> bool:
+    def is_gone(lock_owner: LockOwner) -> bool:
         return not lock_owner.is_alive()
 
     for count in (2, 5):

@@ -221,7 +221,7 @@ def resolve(
                 run_id, path, intention, warning = await preview_resolution(
                     engine, run, step_name, did, result, remaining
                 )
-                await resolve_step(engine, run_id, path, did=did, result=result, reason=reason)
+                await resolve_step(engine, run_id, path, had_effect=did, result=result, reason=reason)
                 verbosity.announce([intention])  # only now, because the engine may reject it
                 if warning:
                     note(warning)

@@ -1,4 +1,4 @@
-"""The wiring of flow metrics, run logs, anomaly detection and traces into a member."""
+"""A member's monitoring: run logs, and the wiring of flow metrics, anomaly detection and traces."""
 
 from __future__ import annotations
 
@@ -26,9 +26,12 @@ from graft.service.anomalies import AnomalyCounter, AnomalyHooks
 from graft.statuses import BAD
 from graft.worker import Assignment
 
-# Log records for started and failed runs.
+if TYPE_CHECKING:
+    from graft.member.server.monitoring.otlp import OtlpExporter
 
 log = logging.getLogger(RUN_LOGGER)
+
+FLUSH_SECONDS: Final = 5.0  # for the pending traces at shutdown
 
 
 class RunLog(MemberObserver):
@@ -60,14 +63,6 @@ class RunLog(MemberObserver):
             "run_id": unqualified(run.id),
             "trace_id": f"{trace_id(self._cluster, run.no, run.id):032x}",
         }
-
-
-# The wiring of flow metrics, run logs, anomaly detection and traces into a member.
-
-if TYPE_CHECKING:
-    from graft.member.server.monitoring.otlp import OtlpExporter
-
-FLUSH_SECONDS: Final = 5.0  # for the pending traces at shutdown
 
 
 class Monitor:

@@ -24,6 +24,10 @@ from graft.sim.full.http.messages import Request, Response, Unanswered, normaliz
 from graft.sim.full.imports import import_callable
 from graft.sim.full.sandbox import Sandbox
 
+HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
+READS: Final = ("GET", "HEAD", "OPTIONS")
+
+
 # Responses from an HTTP Archive (HAR) file.
 
 
@@ -105,10 +109,7 @@ class Recording:
         return matches[min(served[key], len(matches)) - 1]
 
 
-# Routing of a real task's requests to the models, recordings and apps in `[sim.http]`.
-
-HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
-READS: Final = ("GET", "HEAD", "OPTIONS")
+# Routing
 
 
 class HttpRouter:

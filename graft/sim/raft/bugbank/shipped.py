@@ -209,7 +209,8 @@ BUGS: Final[tuple[Bug, ...]] = (
                 "        before = lambda pairs: tuple(pair for pair in pairs if pair[0] < min(bad))\n"
                 "        runs, members = before(hard.runs), before(hard.configurations)\n"
                 "        hard = replace(hard, runs=runs, configurations=members, versions=before(hard.versions))\n"
-                "        store.commit(WriteBatch(truncate_from=min(bad), hard_state=encode_hard_state(hard, incarnation)))\n"
+                "        store.commit(WriteBatch(truncate_from=min(bad),"
+                " hard_state=encode_hard_state(hard, incarnation)))\n"
                 "        bounds = store.bounds()",
             ),
         ),
