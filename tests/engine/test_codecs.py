@@ -171,7 +171,7 @@ def test_different_requests_have_different_digests() -> None:
     for changed in (
         {"plan": "cd"},
         {"params": b"{1}"},
-        {"given": ()},
+        {"reused": ()},
         {"excluded": ()},
         {"reused_items": ((2, b"{}"),)},
     ):

@@ -81,7 +81,7 @@ async def read_recording(source: RunReader, view: RunView, *, with_results: bool
         answers=answers,
         operations=tuple(operations.values()),
         results={path: entry.out for path, entry in results.items() if entry.out is not None and path not in computed},
-        given=tuple((ordinal, out) for ordinal, out in reused.items() if out is not None),
+        reused=tuple((ordinal, out) for ordinal, out in reused.items() if out is not None),
         excluded=tuple(roots[path] for path in roots if path in steps and steps[path].reason == NOT_SELECTED),
         slots=_slots(steps, history),
     )

@@ -134,7 +134,7 @@ class Scheduler:
         return self._command(schedule, firing)
 
     def _command(self, schedule: Schedule, firing: Due) -> FireSchedule:
-        options: dict[str, Any] = {"missed": firing.missed, "waits": firing.is_backfill, **self._time.stamp()}
+        options: dict[str, Any] = {"missed": firing.missed, "is_backfill": firing.is_backfill, **self._time.stamp()}
         args = (schedule.name, firing.scheduled_at, schedule.plan)
         if firing.is_missed:
             return FireSchedule(*args, reason=MISSED, **options)

@@ -86,7 +86,7 @@ def start(world: EngineWorld, rng: SplitMix) -> None:
         nodes = range(len(plan.root.nodes))
         reused = [i for i in nodes if rng.chance(300)]
         excluded = tuple(i for i in nodes if i not in reused and rng.chance(200))
-        options = {"given": tuple((i, b"0") for i in reused), "excluded": excluded}
+        options = {"reused": tuple((i, b"0") for i in reused), "excluded": excluded}
     _submit(world, rng, lambda: start_run(world, plan, run_id, key, **options))
 
 

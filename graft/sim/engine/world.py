@@ -336,7 +336,7 @@ class EngineWorld(EngineHarness):
             count = rng.below(5)
             data = f"[null,{list(range(count))}]".replace(" ", "").encode()
             reused = tuple((i, b"0") for i in range(count) if rng.chance(300)) if rng.chance(100) else ()
-            return {"kind": "items", "data": data, "number": count, "given": reused}
+            return {"kind": "items", "data": data, "number": count, "reused": reused}
         if layer == "loop":
             return {"kind": "go", **scheduling}
         match node.kind:

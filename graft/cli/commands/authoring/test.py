@@ -28,7 +28,7 @@ from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests
 
 @click.command("test")
 @click.argument("paths", nargs=-1, metavar="[PATH…]")
-@click.option("-k", "wanted", metavar="TEXT", default="", help="Only cases with TEXT in their names.")
+@click.option("-k", "name_filter", metavar="TEXT", default="", help="Only cases with TEXT in their names.")
 @click.option("--trace", is_flag=True, help="Print a trace for every case, not only for failures.")
 @click.option("--junit", metavar="FILE", help="Also write the results to FILE as JUnit XML.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per case.")
