@@ -113,7 +113,7 @@ class Operators:
             self._interventions += step.error != MAY_HAVE_RUN  # a forced failover affects any number of steps
             command, action = self._intervention(leader, step), f"retries `{path}`"
             if isinstance(command, ResolveStep):
-                action = f"resolves `{path}`: it {'took' if command.had_effect else 'had_effect not take'} effect"
+                action = f"resolves `{path}`: it {'took' if command.had_effect else 'did not take'} effect"
             self._perform(action, command)
             return True
         return False
