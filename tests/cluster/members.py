@@ -16,7 +16,7 @@ from graft.api.starts import Start
 from graft.dispatch.blobs import Replication
 from graft.dispatch.stages import Pipeline
 from graft.engine.commands import CLUSTER_VERSION
-from graft.engine.driver.environment import MemberEnvironment, Offer
+from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import AttemptRunner
 from graft.errors import Unreachable
 from graft.interfaces import Snapshots, Store
@@ -50,7 +50,7 @@ class Node:
         self.store: Store = MemoryStore()
         self.snapshots: Snapshots = MemorySnapshots()
         self.clock = Clock()
-        self.offer = Offer(cluster.slots, f"{id}:1")
+        self.capacity = Capacity(cluster.slots, f"{id}:1")
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
         self.ended.set()
@@ -73,13 +73,13 @@ class Node:
                 Founding(self.id, None if founders is None else tuple(founders)),
                 self.store,
                 self.clock,
-                SplitMix64(self.cluster.dice.u64()),
+                SplitMix64(self.cluster.rng.u64()),
                 self.snapshots,
                 self.cluster.network.transport(self.id),
                 self.cluster.config,
                 blobs=None if self.files is None else BlobDirectory(self.files),
             ),
-            self.offer,
+            self.capacity,
             times=self.cluster.times,
             strict=True,
         )
@@ -152,7 +152,7 @@ class Cluster:
     def __init__(self, nursery: trio.Nursery, ids: Iterable[str], base: Path, directory: Path | None) -> None:
         self.nursery, self.base, self.directory = nursery, base, directory
         self.network = MemoryNetwork()
-        self.dice = SplitMix64(7)
+        self.rng = SplitMix64(7)
         self.slots: tuple[tuple[str, int], ...] = (("*", 64),)
         self.times, self.config = TIMES, CONFIG
         self.files: Path | None = None  # parent of the members' file directories
@@ -237,7 +237,7 @@ async def open_cluster(
         for name, value in settings.items():
             setattr(cluster, name, value)
         for node in cluster.nodes.values():
-            node.offer = Offer(cluster.slots, f"{node.id}:1")
+            node.capacity = Capacity(cluster.slots, f"{node.id}:1")
         nursery.start_soon(cluster.network.run)
         if start:
             for node in cluster.nodes.values():
@@ -252,7 +252,7 @@ async def led_by_c(base: Path, version: int = CLUSTER_VERSION) -> AsyncIterator[
     config = evolve(CONFIG, election_timeout_seconds=5.0, max_version=version)
     async with open_cluster(base, start=False, config=config) as cluster:
         for id, node in cluster.nodes.items():
-            node.offer = evolve(node.offer, labels={"on": id})
+            node.capacity = evolve(node.capacity, labels={"on": id})
             await node.start(cluster.founders)
         host = cluster["c"].member.host
         host.driver.campaign()

@@ -68,7 +68,7 @@ def base(tmp_path: Path) -> Path:
 async def members(base: Path, shared: ObjectBlobs | None = None) -> AsyncIterator[Cluster]:
     async with open_cluster(base, "abc", start=False, files=base / "files", shared=shared) as cluster:
         for id, node in cluster.nodes.items():
-            node.offer = evolve(node.offer, labels={"on": id})
+            node.capacity = evolve(node.capacity, labels={"on": id})
             await node.start(cluster.founders)
         await until(lambda: all(peer.member.host.driver.version == CLUSTER_VERSION for peer in cluster.running))
         yield cluster

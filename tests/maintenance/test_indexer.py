@@ -49,7 +49,7 @@ QUERIES = [
 async def answers(history: RunReader) -> list[list[str]]:
     items: list[list[str]] = []
     for query in QUERIES:
-        async with aclosing(history.found(query, 0)) as runs:
+        async with aclosing(history.search(query, 0)) as runs:
             items.append([summary.run_id async for _, summary in runs if summary is not None])
     return items
 

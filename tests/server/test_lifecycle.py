@@ -131,7 +131,7 @@ async def test_startup_errors_are_reported(field: Field, tmp_path: Path) -> None
 async def _exit_reason(field: Field, settings: Settings, *peers: str) -> str:
     reason = ""
     try:
-        async with open_member_process(settings, peers=lambda: peers, log=field.tell, audit=field.audited.append):
+        async with open_member_process(settings, peers=lambda: peers, log=field.log, audit=field.audited.append):
             await trio.sleep_forever()
     except* UsageError as group:
         reason = str(root_cause(group))
