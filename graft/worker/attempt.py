@@ -336,6 +336,9 @@ class RunningAttempt:
         """Redact secrets from a one-line message."""
         return self.redactor.message(text) if self.redactor else text
 
+    def redact_output(self, data: bytes) -> bytes:
+        return self.redactor.redact(data) if self.redactor else data
+
     def redact_result(self, data: bytes) -> bytes:
         """Redact secrets from a JSON result. Raises StepFailure of type `output_schema`."""
         if not self.redactor:

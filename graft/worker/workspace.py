@@ -43,7 +43,8 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     def read_only_hint(self) -> str:
         return (
             f'with `hosts = "shared"` the flow\'s directory is read-only: write to the scratch directory '
-            f'{os.fsdecode(self.scratch)} (`ctx.scratch` or ${SCRATCH_VARIABLE}), or set `hosts = "private"`'
+            f'{os.fsdecode(self.scratch)} (`ctx.scratch` or ${SCRATCH_VARIABLE}), or set `hosts = "private"`. '
+            "Copy its files without their modes: `shutil.copyfile`, or `cp --no-preserve=mode`"
         )
 
     def forbids_writing(self, path: str) -> bool:

@@ -14,7 +14,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 TASKS = """
-import os, time
+import contextlib, os, subprocess, time
 from pathlib import Path
 
 CALLS = []
@@ -31,6 +31,34 @@ def write(name):
 
 def read(name):
     return Path(name).read_text()
+
+def change_state(how, ctx):
+    if how == "chdir":
+        with contextlib.chdir(ctx.scratch):
+            return how
+    if how == "set":
+        os.environ.update(TOKEN="mine")
+    if how == "unset":
+        del os.environ["PATH"]
+    if how == "import":
+        import sets_variable
+    os.chdir(".")
+    return how
+
+def echo(word, ctx):
+    meet(2, ctx)
+    subprocess.run(f"echo {word}; echo {word} >&2", shell=True)
+    meet(4, ctx)
+
+def crash_unless(is_healthy, directory):
+    Path(directory, f"{is_healthy}-{os.getpid()}").touch()
+    while not is_healthy:
+        if len(list(Path(directory).glob("True-*"))) >= min(3, len(list(Path(directory).glob("False-*")))):
+            os.kill(os.getpid(), 9)
+        time.sleep(0.02)
+    while not Path(directory, "open").exists():
+        time.sleep(0.02)
+    return "healthy"
 
 def crash_once(name):
     if not os.path.exists(name):
@@ -136,3 +164,38 @@ async def test_a_crashed_shared_host_is_replaced(client, flow, tmp_path):
     plan = shared_plan(flow, f'nodes.a = {{ python = "shared_tasks:crash_once", with.name = "{tmp_path}/crashed" }}')
     assert (await client.wait(await client.start(plan, bundle=flow))).status == "succeeded"
     assert (tmp_path / "crashed").exists()
+
+
+async def test_a_step_cannot_change_the_process_state_of_other_runs(client, flow):
+    (flow / "sets_variable.py").write_text("import os\nos.environ['MODE'] = 'fast'")
+    step = 'params.how.type = "string"\noutputs.o = "${ a.out }"\n[nodes.a]\npython = "shared_tasks:change_state"\n'
+    plan = shared_plan(flow, step + 'with.how = "${ params.how }"')
+    for how, change in {"chdir": "working directory", "set": "variable TOKEN", "unset": "variable PATH"}.items():
+        (failed,) = (await client.wait(await client.start(plan, {"how": how}, bundle=flow))).steps
+        assert f"{change}, because other runs use the same process" in f"{failed.error.title} {failed.error.detail}"
+    assert await output(client, await client.start(plan, {"how": "import"}, bundle=flow)) == "import"
+    plan = shared_plan(flow, step + 'with.how = "${ params.how }"\nexecutor = "process"')
+    assert await output(client, await client.start(plan, {"how": "chdir"}, bundle=flow)) == "chdir"
+
+
+async def test_the_output_of_a_subprocess_stays_with_its_run(client, flow):
+    plan = shared_plan(flow, 'nodes.a = { python = "shared_tasks:echo", with.word = "${ run.id }" }')
+    for run_id in [await client.start(plan, bundle=flow, run_id=who) for who in ("ada", "bob")]:
+        assert (await client.wait(run_id)).status == "succeeded"
+        assert [line.text async for line in client.logs(run_id)] == [run_id] * 2
+
+
+@pytest.mark.release
+async def test_a_run_that_keeps_crashing_its_host_does_not_stop_the_others(client, flow, tmp_path):
+    text = f"""
+        params.is_healthy.type = "bool"
+        nodes.a.python = "shared_tasks:crash_unless"
+        nodes.a.with = {{ is_healthy = "${{ params.is_healthy }}", directory = "{tmp_path}" }}
+        outputs.o = "${{ a.out }}"
+    """
+    plan = shared_plan(flow, text)
+    healthy, culprit = [await client.start(plan, {"is_healthy": value}, bundle=flow) for value in (True, False)]
+    assert "gave up" in (await client.wait(culprit)).waiting
+    (tmp_path / "open").touch()
+    assert await output(client, healthy) == "healthy"
+    assert len(list(tmp_path.glob("True-*"))) == 3

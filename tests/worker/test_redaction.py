@@ -14,9 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.plan import DeclaredSecret
-from graft.plan.actions import RunAction
+from graft.plan.actions import PythonAction, RunAction
 from graft.worker.logs.redaction import Redactor
 from tests.support.attempts import Bench, const, everywhere, everywhere_in_ci
+from tests.support.waiting import until
 
 SECRET = "kéy/with+odd&\"chars'42"
 TEXTS = st.text(st.characters(blacklist_categories=["Cs"]), min_size=6, max_size=40).filter(
@@ -163,3 +164,35 @@ async def test_a_secret_that_is_too_short_is_reported(bench: Bench) -> None:
         "graft the secret PIN has only 1 character and will not be redacted",
         "out banana",
     ]
+
+
+CONCURRENT_STEPS = """
+import os, threading
+started, written = threading.Event(), threading.Event()
+
+def write():
+    open(os.path.join(os.path.dirname(__file__), "writing"), "w").close()
+    started.wait()
+    os.write(1, os.environ["TEST_SECRET"].encode() + b"\\n")
+
+def wait():
+    started.set()
+    written.wait()
+
+def release():
+    written.set()
+"""
+
+
+async def test_a_secret_is_redacted_in_output_that_goes_to_another_step(bench: Bench, monkeypatch) -> None:
+    monkeypatch.setenv("TEST_SECRET", "pssst-1234")
+    (bench.base / "concurrent_steps.py").write_text(CONCURRENT_STEPS)
+    bench.secrets["S"] = DeclaredSecret("S", "env", "TEST_SECRET")
+    writer = bench.start(bench.assign(PythonAction("concurrent_steps:write"), path="writer"))
+    await until((bench.base / "writing").exists)
+    bench.secrets.clear()
+    other = bench.start(bench.assign(PythonAction("concurrent_steps:wait"), run_no=2, path="other"))
+    await writer.wait()
+    await bench.call("concurrent_steps:release")
+    await other.wait()
+    assert bench.log("other") == ["out ***"]

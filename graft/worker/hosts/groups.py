@@ -46,6 +46,7 @@ class HostKey(NamedTuple):
     namespace: str = DEFAULT_NAMESPACE  # determines the user and the configured variables
     environment: CallerEnvironment | None = None  # the interpreter and variables; None for the configured ones
     code: str = ""  # identifies the code whose modules stay imported
+    is_quarantine: bool = False  # private hosts for the runs that were in a shared host which kept crashing
 
 
 class HostGroup:
@@ -57,7 +58,9 @@ class HostGroup:
         self.width = settings.hosts if key.environment is None or key.sharing == "shared" else 1
         worker = settings.worker
         if key.sharing == "shared":  # a further host would import everything again, so one gets the threads of all
-            worker = evolve(worker, threads=worker.threads * self.width, is_read_only=True)
+            worker = evolve(worker, threads=worker.threads * self.width)
+        if key.sharing == "shared" or key.is_quarantine:
+            worker = evolve(worker, is_read_only=True)
         if key.sharing != "general":
             worker = evolve(worker, serves_one_run=True, is_isolated=key.sharing == "exclusive")
         self.settings = evolve(settings, worker=worker)
@@ -77,7 +80,7 @@ class HostGroup:
     def tenant_of(self, attempt: HostedAttempt) -> Hashable:
         """Return a value that is equal for the attempts that may be in one host together."""
         if self.key.sharing == "private":
-            return attempt.assignment.base
+            return attempt.assignment.run_id if self.key.is_quarantine else attempt.assignment.base
         return attempt if self.is_dedicated else None
 
     def take_waiting(self) -> list[HostedAttempt]:
@@ -117,9 +120,7 @@ class HostGroup:
             return max(0, self.unsettled - size)
         if self.key.sharing == "private":
             target = max(self.minimum, min(self.width, self.unsettled))
-            if (
-                self.waiting and self._unserved and now >= self.freed_at + GROW_SECONDS
-            ):  # so short steps take turns in a few hosts
+            if self.waiting and self._unserved and now >= self.freed_at + GROW_SECONDS:  # short steps take turns
                 running = size - self._starting() - self.backing_off
                 target = max(target, min(self._max_private, running + min(self.width, self._unserved)))
             return max(0, target - size)
@@ -170,12 +171,8 @@ class HostGroup:
             host.tenant, host.switches = tenant, host.switches + 1
         if len(hosts) < quota and all(host.is_hung(now, REPLACE_SECONDS) for host in hosts):
             self._unserved += 1
-            if (
-                queue[0].queued_at is None
-                and not hosts
-                and self.key.sharing == "private"
-                and any(map(_load, self.hosts))
-            ):
+            could_share = self.key.sharing == "private" and not self.key.is_quarantine
+            if could_share and queue[0].queued_at is None and not hosts and any(map(_load, self.hosts)):
                 queue[0].queued_at = now
 
 

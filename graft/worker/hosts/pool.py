@@ -63,6 +63,8 @@ IDLE_SECONDS = 60.0  # before an unused host exits
 LINGER_SECONDS = 1.0  # the same for a command's hosts once its runs have finished: time to start its next run
 QUEUED_SECONDS = 1.0  # a longer wait for a private host is reported
 MAX_SWITCHES = 1000  # between tenants; bounds what unloaded modules leak in a host
+QUARANTINE_CRASHES = 2  # of shared hosts, after which a step gets a private one, so that only the culprit fails again
+MAX_SUSPECTS = 10_000
 MAX_ENVIRONMENTS = 8  # beyond this, commands with the same flow and identical environments share hosts
 
 
@@ -100,6 +102,7 @@ class HostedWorker:
         self._grace_seconds = settings.worker.stop_grace_ms / 1000
         self._attempts: dict[tuple[StepKey, int], tuple[HostGroup, HostedAttempt]] = {}
         self._groups: dict[HostKey, HostGroup] = {}
+        self._crashes: dict[StepKey, int] = {}  # of the shared hosts that each recent step was in, oldest first
         self._lease: float | None = None
         self._slots: int | None = None  # None uses the configured limit
         self._last_error: str | None = None
@@ -157,6 +160,8 @@ class HostedWorker:
         identity = (attempt.assignment.key, attempt.assignment.token)
         if self._closing or identity in self._attempts:
             return
+        if key.sharing == "shared" and self._crashes.get(attempt.assignment.key, 0) >= QUARANTINE_CRASHES:
+            key = key._replace(sharing="private", is_quarantine=True)
         group = self._group_for(key, attempt.assignment.run_id)
         self._attempts[identity] = group, attempt
         group.unsettled += 1
@@ -435,7 +440,7 @@ class HostedWorker:
         group.backing_off += 1
         if host is not None:
             await host.terminate()
-            self._settle_lost(host)
+            self._settle_lost(group, host)
         await trio.sleep(group.backoff_seconds)
         group.backing_off -= 1
         self._resize(group, trio.current_time())
@@ -462,11 +467,15 @@ class HostedWorker:
         if not host.ready.is_set():
             self._start_failed(group, host.down_reason or "", MAX_FAILED_STARTS if starting.cancelled_caught else 1)
 
-    def _settle_lost(self, host: HostProcess) -> None:
+    def _settle_lost(self, group: HostGroup, host: HostProcess) -> None:
         """Settle the attempts of a host that has exited."""
         attempts, now = list(host.attempts.values()), trio.current_time()
         host.attempts.clear()
         for attempt in attempts:
+            if group.key.sharing == "shared" and self._is_leased():
+                self._crashes[attempt.assignment.key] = self._crashes.pop(attempt.assignment.key, 0) + 1
+                if len(self._crashes) > MAX_SUSPECTS:
+                    del self._crashes[next(iter(self._crashes))]
             attempt.has_lost_host = True
             self._settle(attempt, _outcome_without_host(attempt, now, host.down_reason or ""))
 

@@ -37,6 +37,7 @@ from graft.worker.python.added_nodes import encode_added
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
+from graft.worker.python.process_state import guard_shared_state
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_typed, with_decoder
@@ -58,7 +59,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor)
-        resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
+        resources.output_capture.attach(attempt.python_step, attempt.redact_output)  # an import may print
         start_observing(attempt.python_step, attempt.assignment)
     is_edited = (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base)
     if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
@@ -86,6 +87,9 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
         return await _run_isolated(attempt)
     hook_libraries()
     step.is_called = True
+    if resources.settings.is_read_only and not (resources.settings.is_isolated or resources.settings.is_job):
+        guard_shared_state()
+        step.shares_host = True
     process_state.capture()
     try:
         try:

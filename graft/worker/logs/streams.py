@@ -52,17 +52,17 @@ class OutputCapture:
         self._logging = ExitStack()
         self._initial: dict[str, TextIO | None] = {}  # the original `sys.__stdout__` etc.
         self._descriptors: StandardDescriptors | None = None
-        self._steps: dict[PythonStep, None] = {}  # running steps, oldest first
+        self._steps: dict[PythonStep, Callable[[bytes], bytes]] = {}  # running steps, oldest first
 
-    def attach(self, step: PythonStep) -> None:
-        """Send the current task's output to a step's log."""
+    def attach(self, step: PythonStep, redact: Callable[[bytes], bytes]) -> None:
+        """Send the current task's output to a step's log. `redact` removes its secrets from what goes to another's."""
         current.set(step)
         if self._enabled:
             if self._proxies is None:
                 self._install()
             elif self._steps and self._descriptors is not None:
                 self._descriptors.restore()  # earlier output belongs to other steps
-            self._steps[step] = None
+            self._steps[step] = redact
 
     def detach(self, step: PythonStep) -> None:
         """Stop attributing the current task's output to the step."""
@@ -98,9 +98,10 @@ class OutputCapture:
         self._logging.enter_context(capture_logging())
 
     def _write_unattributed(self, stream: str, data: bytes) -> None:
-        step = next(reversed(self._steps), None) if self._steps else None
-        if step is not None:
-            step.log.write(stream, data, DESCRIPTOR_SOURCE)
+        if steps := list(self._steps.items()):
+            for _, redact in steps[:-1]:  # any of them may be the writer
+                data = redact(data)
+            steps[-1][0].log.write(stream, data, DESCRIPTOR_SOURCE)
         elif self._descriptors is not None:
             self._descriptors.write("err", data)
 

@@ -94,6 +94,10 @@ def _wrap_fork_exec(fork_exec: Callable[..., int]) -> Callable[..., int]:
             processes = StepProcesses(step.supervisor.new_tag())
         elif LOKY_WORKER in command and step.is_called:  # loky has no option to redirect output
             patched[_STDOUT], patched[_STDERR] = descriptor_of(step, "out"), descriptor_of(step, "err")
+        elif step.shares_host and b"multiprocessing" not in command:  # or it would write to the log of another run
+            for position, stream in ((_STDOUT, "out"), (_STDERR, "err")):
+                if patched[position] < 0:
+                    patched[position] = descriptor_of(step, stream)
         environment = patched[_ENVIRONMENT]
         if environment is None:
             environment = [name + b"=" + value for name, value in copy_environment().items()]

@@ -35,6 +35,7 @@ class PythonStep:
         self.pipes: dict[str, Pipe] = {}  # log pipes by stream
         self.processes: StepProcesses | None = None
         self.is_called = False  # its module has been imported
+        self.shares_host = False  # its function was called in a host with `hosts = "shared"`
         self.is_debugged = False
         self.is_finished = False  # the function has returned, or its thread was abandoned
         self.is_abandoned = False  # its thread was abandoned

@@ -1,12 +1,14 @@
 """Restoration of process-wide state, such as the working directory, after a Python step.
 
 Changes made at import time persist, because a module is imported only once. Concurrent steps still share this state;
-those that cannot should use `executor = "process"`.
+those that cannot should use `executor = "process"`. In a shared host they belong to different runs, so there the changes
+that would give another run a wrong result are refused.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import locale
 import logging
@@ -16,10 +18,14 @@ import signal
 import socket
 import sys
 import time
+import traceback
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
+
+from graft.usercode.source_tracking import is_project_code
+from graft.worker.python.current_step import calling_step
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)  # the signals that stop Graft
 
@@ -198,3 +204,49 @@ class ProcessState:
                     if setter is not _set_logging or now[:2] != baseline[:2]:  # `logging.info()` adds a handler
                         changed.append(name)
         return changed
+
+
+@functools.cache
+def guard_shared_state() -> None:
+    """Keep the steps of a shared host from changing the working directory or the environment variables."""
+    for name in ("chdir", "fchdir"):
+        setattr(os, name, _guard(getattr(os, name), _check_directory))
+    for name in ("putenv", "unsetenv"):  # `os.environ` calls these
+        setattr(os, name, _guard(getattr(os, name), _check_variable))
+
+
+def _guard(function: Callable[..., None], check: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(function)
+    def call(*arguments: Any, **options: Any) -> None:
+        step = calling_step()
+        if step is not None and step.shares_host and step.pid == os.getpid():  # a fork has its own state
+            check(*arguments, *options.values())
+        function(*arguments, **options)
+
+    return call
+
+
+def _check_directory(path: Any) -> None:
+    if not os.path.samestat(os.stat(path), os.stat(".")):
+        raise _refusal("change the working directory", "use absolute paths, or `cwd=` for a subprocess")
+
+
+def _check_variable(name: str | bytes, value: str | bytes | None = None) -> None:
+    """Refuse a change by the flow's code. Imports and installed libraries set the same variables for every run."""
+    if os.environb.get(os.fsencode(name)) == (None if value is None else os.fsencode(value)):
+        return
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe(2))]
+    packages = [frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames]
+    caller = next((index for index, package in enumerate(packages) if package not in sys.stdlib_module_names), None)
+    if caller is None or "importlib" in packages or packages[caller] == "graft":
+        return
+    if is_project_code(frames[caller].f_code.co_filename):
+        alternative = "set it at the top of the module, pass the value as an argument, or use `env=` for a subprocess"
+        raise _refusal(f"change the environment variable {os.fsdecode(name)}", alternative)
+
+
+def _refusal(change: str, alternative: str) -> RuntimeError:
+    return RuntimeError(
+        f'with `hosts = "shared"` a step cannot {change}, because other runs use the same process: {alternative}; '
+        'a synchronous function can also have `executor = "process"`'
+    )
