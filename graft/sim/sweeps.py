@@ -19,7 +19,7 @@ BLOCK = 25  # seeds per task
 
 def make_parser(prog: str, description: str, *, seeds: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog=prog, description=description)
-    parser.add_argument("--seeds", metavar="A:B", default=seeds, help="run seeds A to B-1")
+    parser.add_argument("--seeds", metavar="A:B", type=seed_range, default=seeds, help="run seeds A to B-1")
     parser.add_argument("--fresh", metavar="N", type=int, help="run N seeds from a random starting point")
     parser.add_argument("--jobs", metavar="N", type=int, default=1, help="number of processes")
     parser.add_argument("--replay", metavar="SEED|PLAN", help="run one seed or saved plan")
@@ -34,8 +34,12 @@ def select_seeds(options: argparse.Namespace) -> range:
     if options.fresh:
         first = int.from_bytes(os.urandom(5), "big")
         return range(first, first + options.fresh)
-    low, high = map(int, options.seeds.split(":"))
-    return range(low, high)
+    return range(*options.seeds)
+
+
+def seed_range(text: str) -> tuple[int, int]:
+    low, high = map(int, text.split(":"))
+    return low, high
 
 
 def open_pool(jobs: int) -> ProcessPoolExecutor:

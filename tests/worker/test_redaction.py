@@ -190,7 +190,7 @@ async def test_a_secret_is_redacted_in_output_that_goes_to_another_step(bench: B
     bench.secrets["S"] = DeclaredSecret("S", "env", "TEST_SECRET")
     writer = bench.start(bench.assign(PythonAction("concurrent_steps:write"), path="writer"))
     await until((bench.base / "writing").exists)
-    bench.secrets.clear()
+    bench.secrets = {}
     other = bench.start(bench.assign(PythonAction("concurrent_steps:wait"), run_no=2, path="other"))
     await writer.wait()
     await bench.call("concurrent_steps:release")

@@ -1,8 +1,8 @@
 """Restoration of process-wide state, such as the working directory, after a Python step.
 
 Changes made at import time persist, because a module is imported only once. Concurrent steps still share this state;
-those that cannot should use `executor = "process"`. In a shared host they belong to different runs, so there the changes
-that would give another run a wrong result are refused.
+those that cannot should use `executor = "process"`. In a shared host they belong to different runs, so there the
+changes that would give another run a wrong result are refused.
 """
 
 from __future__ import annotations
