@@ -139,6 +139,7 @@ def run_batch(caller: subprocess.Popen[str], flow: str, count: int) -> tuple[flo
         peak = max(peak, memory_mib())
     if not (line := caller.stdout.readline()):
         raise ChildProcessError(f"{count} runs of the flow `{flow}` failed")
+    print(f"  {count} runs of {flow}: {float(line):.2f} s", file=sys.stderr)
     return float(line), peak
 
 
