@@ -23,6 +23,7 @@ from graft.cli.render.run_details import run_lines
 from graft.client import Client
 from graft.member.embedded.socket_server import SingleMember
 from graft.security.roles import CALLERS
+from graft.service import local
 from graft.service.grpc_adapter import cluster_handlers, workflow_handlers
 from graft.service.local import LocalService
 from graft.service.queries import history, run_views
@@ -111,7 +112,7 @@ def test_every_field_of_a_view_is_filled(record: type) -> None:
     filled: dict[str, set[str]] = defaultdict(set)
     calls = [
         node
-        for module in (run_views, history)
+        for module in (run_views, history, local)
         for node in ast.walk(ast.parse(Path(inspect.getfile(module)).read_text()))
     ]
     for call in calls:
