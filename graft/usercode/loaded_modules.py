@@ -18,7 +18,7 @@ from graft.usercode.functions import resolve
 from graft.usercode.source_tracking import loaded_sources, modules_in
 
 MIN_COLLECTION_SECONDS: Final = 1.0  # between collections of unloaded modules
-COLLECTION_IDLE_FACTOR: Final = 50  # ratio of that interval to the CPU time of a collection
+COLLECTION_IDLE_FACTOR: Final = 50  # ratio of that interval to the duration of a collection
 
 _next_collection = time.monotonic() + MIN_COLLECTION_SECONDS
 
@@ -61,10 +61,12 @@ def unload_directory(directory: str) -> None:
 
 
 def _collect_if_due() -> None:
-    """Free unloaded modules, which may hold large values. Doing so after every short run would slow a host down."""
+    """Free unloaded modules, which may hold large values. Doing so after every short run would slow a host down.
+
+    The duration is wall time, so that hosts which compete for a CPU do not each spend that share of it on collections.
+    """
     global _next_collection
-    if time.monotonic() >= _next_collection:
-        started_at = time.thread_time()
+    if (started_at := time.monotonic()) >= _next_collection:
         free_dropped_code()
-        interval = COLLECTION_IDLE_FACTOR * (time.thread_time() - started_at)
+        interval = COLLECTION_IDLE_FACTOR * (time.monotonic() - started_at)
         _next_collection = time.monotonic() + max(MIN_COLLECTION_SECONDS, interval)
