@@ -396,6 +396,33 @@ async def test_founder_reports_the_members_it_waits_for(field: Field) -> None:
     assert twice not in str(caught.value) + "".join(field.lines)
 
 
+async def test_a_new_cluster_serves_no_client_before_its_version_is_set(field, monkeypatch):
+    raise_version, is_raising, may_raise = RaftDriver.raise_version, trio.Event(), trio.Event()
+
+    async def raise_later(driver, version):
+        is_raising.set()
+        await may_raise.wait()
+        return await raise_version(driver, version)
+
+    monkeypatch.setattr(RaftDriver, "raise_version", raise_later)
+    monkeypatch.setattr("graft.member.cluster.member.BOOTSTRAP_LIMIT_SECONDS", 600)
+
+    async def keep():
+        async with field.open("a", "a"):
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep)
+        await is_raising.wait()
+        with pytest.raises(NotReady):
+            async with field.client("a", patience_seconds=0.5) as client:
+                await client.status()
+        may_raise.set()
+        async with field.client("a") as client:
+            assert (await client.status()).cluster_version == CLUSTER_VERSION
+        nursery.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize(
     ("role", "roles"),
     [("voter", ["voter", "executor"]), ("executor", ["voter", "executor"]), ("executor", ["executor"])],

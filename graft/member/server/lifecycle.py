@@ -51,13 +51,15 @@ HOUR_SECONDS, DAY_SECONDS = 3600.0, 86400.0
 class ServiceRouter:
     """A router from calls to the current `handlers`, keyed by service and method.
 
-    `wait_reason` describes what is keeping the member from joining a cluster.
+    `wait_reason` describes what is keeping the member from joining a cluster. While `is_founding`, it serves only
+    discovery: a new cluster starts at version 1, so clients would take it for an old release.
     """
 
     def __init__(self, member: str) -> None:
         self._member = member
         self.handlers: dict[str, Mapping[str, Any]] = {}
         self.wait_reason = ""
+        self.is_founding = False
         self._is_closed = False
 
     def close(self) -> None:
@@ -83,7 +85,7 @@ class ServiceRouter:
 
     def _handler(self, service: str, method: str) -> Any:
         handler = self.handlers.get(service, {}).get(method)
-        if handler is None:
+        if handler is None or (self.is_founding and method not in ("Probe", "Join")):
             raise NotReady(self.unavailable_reason(), hint="try again")
         return handler
 

@@ -214,6 +214,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
     is_new = not serving.identity.cluster
     if is_new:
         await _found_or_join(parts, prober, peers)
+        serving.dispatch.is_founding = bool(serving.identity.founders)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = _prepare_hosts(parts, settings)
     async with (
@@ -258,8 +259,9 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         nursery.start_soon(collector.run)  # noqa: ASYNC113
         nursery.start_soon(serving.standbys.run)  # noqa: ASYNC113
         nursery.start_soon(serving.archiver.run)  # noqa: ASYNC113
-        if is_new and serving.identity.founders:
+        if serving.dispatch.is_founding:
             await member.wait_bootstrapped()
+            serving.dispatch.is_founding = False
         serving.has_joined = True
         serving.health.set(True)
         log_sink(INFO, f"scheduled and remote runs use {CONFIGURED_ENVIRONMENT}")
