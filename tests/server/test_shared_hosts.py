@@ -199,3 +199,30 @@ async def test_a_run_that_keeps_crashing_its_host_does_not_stop_the_others(clien
     (tmp_path / "open").touch()
     assert await output(client, healthy) == "healthy"
     assert len(list(tmp_path.glob("True-*"))) == 3
+
+
+@pytest.mark.release
+async def test_an_upgraded_run_continues_and_is_undone_in_the_new_code_after_a_restart(flow, tmp_path):
+    text = f"""
+        nodes.before.python = "shared_tasks:meet"
+        nodes.before.with.count = 1
+        nodes.before.undo.run = 'cat data "$GRAFT_SCRATCH/who" > {tmp_path}/undone'
+        nodes.go = {{ needs = ["before"], wait = "signal" }}
+        nodes.after = {{ needs = ["go"], python = "shared_tasks:read", with.name = "data" }}
+    """
+    field = Field(tmp_path, "a")
+    async with field.open("a", ["a"], **{"engine.lease": "60s"}), field.client() as client:
+        await client.start(shared_plan(flow, text), bundle=flow, run_id="ada")
+
+        async def is_waiting():
+            return any(step.node == "go" for step in (await client.get("ada")).steps)
+
+        await until(is_waiting)
+        (flow / "data").write_text("two")
+        plan = shared_plan(flow, text + """nodes.last = { needs = ["after"], run = "false" }""")
+        await client.upgrade("ada", plan, (await client.send_bundle(plan, flow)).base)
+    async with field.open("a", ["a"], **{"engine.lease": "60s"}), field.client() as client:
+        await client.signal("ada", "go")
+        assert (await client.wait("ada")).status == "failed"
+        assert await client.output("ada", "after") == "two"
+    assert (tmp_path / "undone").read_text() == "twoada"
