@@ -100,10 +100,6 @@ class RunEnvironments(Stage, MemberObserver):
         run = self._host.view.run_by_id(run_id)
         return self.own is None or (run is not None and bool(run.schedule or run.trigger))
 
-    def _schedule_of(self, run_id: str) -> str:
-        run = self._host.view.run_by_id(run_id)
-        return "" if run is None else run.schedule
-
     def _adopt_if_unchanged(self, run_id: str, candidates: Iterable[CallerEnvironment]) -> None:
         """Bind an orphan to an environment that equals the one it lost, if there is one."""
         fingerprint = self._fingerprints.read(run_id)

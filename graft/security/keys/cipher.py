@@ -73,11 +73,6 @@ class Cipher:
         """Return the keys for a child process. They reveal neither the master key nor those for other purposes."""
         return msgspec.msgpack.encode(self._keys)
 
-    @staticmethod
-    def from_export(exported: bytes) -> Cipher:
-        """Return a copy of an exported cipher. It does not follow later rotations."""
-        return Cipher(_decode_keys(exported))
-
     def encrypt(self, data: bytes, context: bytes = b"") -> bytes:
         """Encrypt a record. Decrypting it requires the same `context`, which should identify its location."""
         id, cipher = self._active
