@@ -104,7 +104,7 @@ class World:
 
 
 STEP = st.one_of(
-    st.tuples(st.just("ask"), st.sampled_from(NAMES), st.sampled_from(NAMES)),
+    st.tuples(st.just("probe"), st.sampled_from(NAMES), st.sampled_from(NAMES)),
     st.tuples(st.just("meet"), st.sampled_from(NAMES), st.none()),
     st.tuples(st.just("act"), st.sampled_from(NAMES), st.none()),
     st.tuples(st.just("restart"), st.sampled_from(NAMES), st.none()),
@@ -129,7 +129,7 @@ def check_at_most_one_cluster_is_founded(
     for i, (what, name, other) in enumerate(steps):
         if i in lost:
             world.wipe(lost[i])
-        if what == "ask":
+        if what == "probe":
             assert other is not None
             if other != name:
                 world.probe(name, other)
@@ -148,7 +148,7 @@ PODS = tuple(f"graft-{n}" for n in range(4))
 POD = st.sampled_from(PODS)
 REPLICAS = st.integers(1, 4)
 POD_STEP = st.one_of(
-    st.tuples(st.just("ask"), POD, POD),
+    st.tuples(st.just("probe"), POD, POD),
     st.tuples(st.just("meet"), POD, POD),
     st.tuples(st.just("all"), POD, POD),
     st.tuples(st.just("act"), POD, POD),

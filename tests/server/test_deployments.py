@@ -74,13 +74,14 @@ async def test_rejected_deploys_store_nothing(tmp_path, monkeypatch):
         assert not engine.host.view.scan("plans")
 
 
-async def test_an_older_server_has_no_deployed_flows(tmp_path):
+async def test_an_older_server_has_no_deployed_flows(tmp_path, monkeypatch):
     async def unknown(*_):
         raise missing_method("old")
 
     def wrap(name, handler):
         return unknown if name.startswith("Deploy") else handler
 
+    monkeypatch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", DeployFlow.since_version - 1)
     async with open_engine(tmp_path) as engine, open_services(engine, wrap=wrap) as address, Client(address) as client:
         assert await known_flows(client, "", 10) == []
         with pytest.raises(Rejected, match=f"requires cluster version {DeployFlow.since_version}"):

@@ -76,7 +76,7 @@ def test_the_old_primary_can_be_destroyed_after_a_planned_failover():
     ("change", "first", "rule"),
     [
         (("raft.quorum:majority_value", "[count // 2]", "[1]"), 0, "S6"),
-        (("cluster.failover:next_action", "not member.is_settled", "False"), 1, "liveness"),
+        (("member.cluster.failover:next_action", "not member.is_settled", "False"), 1, "liveness"),
     ],
     ids=["commit within one region", "done during the joint configuration"],
 )
@@ -164,7 +164,7 @@ def test_a_planned_failover_lets_running_steps_finish():
     text = f"{ORDER}[sim.mock.pay]\nlatency = '5s'"
     result = inject(text, "failover", start=4, unattended=True)
     assert (result.status, rules(result), result.repeated) == ("succeeded", [], ())
-    with bug("cluster.failover:_wait_until_idle", "if member.attempts", "if False"):
+    with bug("member.cluster.failover:_wait_until_idle", "if member.attempts", "if False"):
         assert rules(inject(text, "failover", start=4, unattended=True)) == ["no_end"]
 
 

@@ -397,7 +397,7 @@ async def test_invalid_message_closes_the_connection(
 ) -> None:
     async with connected(certificates) as (a, b):
         with monkeypatch.context() as patch:
-            patch.setattr(peers, "encode", lambda message: lie)
+            patch.setattr(peers, "encode_message", lambda message: lie)
             a.hub.send(message())
         await until(lambda: b.refused)
         assert b.reasons == ["message"]

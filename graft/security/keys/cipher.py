@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import count
 from typing import Final
 
-import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -25,8 +24,6 @@ NONCE_BYTES: Final = 12
 TAG_BYTES: Final = 16
 _PREFIX_BYTES: Final = ID_BYTES + NONCE_BYTES
 OVERHEAD_BYTES: Final = _PREFIX_BYTES + TAG_BYTES
-
-_decode_keys = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
 
 
 class _Nonces:
@@ -65,13 +62,8 @@ class Cipher:
 
     def update(self, keys: Mapping[bytes, bytes]) -> None:
         """Replace the keys after a rotation."""
-        self._keys = keys
         self._ciphers = {id: AESGCM(key) for id, key in keys.items()}
         self._active = next(reversed(self._ciphers.items()))
-
-    def export(self) -> bytes:
-        """Return the keys for a child process. They reveal neither the master key nor those for other purposes."""
-        return msgspec.msgpack.encode(self._keys)
 
     def encrypt(self, data: bytes, context: bytes = b"") -> bytes:
         """Encrypt a record. Decrypting it requires the same `context`, which should identify its location."""
