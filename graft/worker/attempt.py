@@ -110,6 +110,8 @@ class RunningAttempt:
             log = self._log = self.resources.logs.open_writer(
                 assignment.run_id, assignment.path, assignment.attempt, redactor
             )
+            if self.resources.settings.is_shared_host:  # a thread that this step starts may print for other runs
+                log.redact_others = self.resources.secrets.redact_all
         for warning in (
             self.resources.secrets.redaction_warnings(assignment.secrets, assignment.base) if assignment.secrets else ()
         ):
@@ -335,9 +337,6 @@ class RunningAttempt:
     def redact(self, text: str) -> str:
         """Redact secrets from a one-line message."""
         return self.redactor.message(text) if self.redactor else text
-
-    def redact_output(self, data: bytes) -> bytes:
-        return self.redactor.redact(data) if self.redactor else data
 
     def redact_result(self, data: bytes) -> bytes:
         """Redact secrets from a JSON result. Raises StepFailure of type `output_schema`."""

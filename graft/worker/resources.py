@@ -77,7 +77,7 @@ class WorkerResources:
         self.output_locks = OutputLocks(settings.file_dir, settings.lock_dir)
         self.run_directory = RunDirectory()
         self.secrets = SecretResolver(settings.secrets)
-        self.output_capture = OutputCapture(settings.capture_print)
+        self.output_capture = OutputCapture(settings, self.secrets.redact_all)
         self.process_state = ProcessState()
         self.watchdog = LoopWatchdog(report_blocking_step)
         self.gil_contention = GilContention()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections import deque
 from collections.abc import Mapping
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from graft.plan import DeclaredSecret
 from graft.platform.files import read_file
@@ -14,7 +16,8 @@ from graft.worker.logs.redaction import Redactor, is_too_short, unredacted_warni
 
 PREFIX = "secrets."
 MAX_SECRET_BYTES = 1024 * 1024
-MAX_CACHED = 64  # files, of which each copy of a bundle has its own, and redactors
+MAX_CACHED = 64  # files, of which each copy of a bundle has its own
+MAX_RECENT = 256  # redactors that are kept even if no attempt uses them
 
 
 class SecretResolver:
@@ -23,7 +26,8 @@ class SecretResolver:
     def __init__(self, resolved: Mapping[str, str] | None = None) -> None:
         self._resolved = resolved or {}
         self._files: dict[Path, tuple[tuple[int, int], str]] = {}
-        self._redactors: dict[frozenset[str], Redactor] = {}
+        self._redactors = WeakValueDictionary[frozenset[str], Redactor]()
+        self._recent = deque[Redactor](maxlen=MAX_RECENT)
 
     def resolve(self, secret: DeclaredSecret, base: Path) -> str:
         """Return a secret's value. Raises StepFailure of type `expression` if it is unavailable."""
@@ -65,10 +69,16 @@ class SecretResolver:
         key = frozenset(values)
         redactor = self._redactors.get(key)
         if redactor is None:
-            if len(self._redactors) >= MAX_CACHED:
-                self._redactors.clear()
             redactor = self._redactors[key] = Redactor(values)
+            self._recent.append(redactor)
         return redactor or None
+
+    def redact_all(self, data: bytes) -> bytes:
+        """Redact the secrets of all running and recent attempts from output that any of them may have written."""
+        for reference in self._redactors.valuerefs():  # a copy, since other threads add to it
+            if redactor := reference():
+                data = redactor.redact(data)
+        return data
 
     def _read(self, path: Path) -> str:
         status = path.stat()

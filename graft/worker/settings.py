@@ -30,6 +30,11 @@ class WorkerSettings:
     secrets: Mapping[str, str] = field(factory=dict, repr=False)  # declared secrets that were resolved elsewhere
     is_read_only: bool = False  # its host must not be able to override the permissions of a code directory
 
+    @property
+    def is_shared_host(self) -> bool:
+        """True if this process runs the steps of flows with `hosts = "shared"` side by side."""
+        return self.is_read_only and not (self.is_isolated or self.is_job)
+
 
 @frozen
 class NamespacePolicy:

@@ -14,7 +14,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 TASKS = """
-import contextlib, os, subprocess, time
+import contextlib, functools, io, os, queue, subprocess, sys, threading, time
 from pathlib import Path
 
 CALLS = []
@@ -42,12 +42,43 @@ def change_state(how, ctx):
         del os.environ["PATH"]
     if how == "import":
         import sets_variable
+        return os.environ.get("MODE")
+    if how == "dotenv":
+        import dotenv
+        dotenv.load_dotenv(stream=io.StringIO("TENANT=mine"))
+    if how == "umask":
+        os.umask(0)
+    if how == "redirect":
+        with contextlib.redirect_stdout(io.StringIO()):
+            return how
     os.chdir(".")
     return how
+
+def start_printer():
+    def run():
+        while True:
+            print(lines.get(), file=sys.stderr, flush=True)
+            lines.task_done()
+    lines = queue.Queue()
+    threading.Thread(target=run, daemon=True).start()
+    return lines
+
+PRINTERS = {"module": start_printer()}
+
+def log_in(token, ctx):
+    if "step" not in PRINTERS:
+        PRINTERS["step"] = start_printer()
+    meet(2, ctx)
+    for lines in PRINTERS.values():
+        lines.put(f"{ctx.run_id} has {token}")
+        lines.join()
+    meet(4, ctx)
 
 def echo(word, ctx):
     meet(2, ctx)
     subprocess.run(f"echo {word}; echo {word} >&2", shell=True)
+    assert os.waitstatus_to_exitcode(os.system(f"echo {word}; exit 3")) == 3
+    os.waitpid(os.posix_spawnp("echo", ["echo", word], os.environ), 0)
     meet(4, ctx)
 
 def crash_unless(is_healthy, directory):
@@ -83,8 +114,8 @@ def flow(tmp_path):
 
 @pytest.fixture
 async def client(tmp_path):
-    field = Field(tmp_path, "a")
-    async with field.open("a", ["a"], **{"engine.lease": "60s"}), field.client() as client:
+    field, settings = Field(tmp_path, "a"), {"engine.lease": "60s", "security.secrets_key": "k" * 32}
+    async with field.open("a", ["a"], **settings), field.client() as client:
         yield client
 
 
@@ -170,10 +201,13 @@ async def test_a_step_cannot_change_the_process_state_of_other_runs(client, flow
     (flow / "sets_variable.py").write_text("import os\nos.environ['MODE'] = 'fast'")
     step = 'params.how.type = "string"\noutputs.o = "${ a.out }"\n[nodes.a]\npython = "shared_tasks:change_state"\n'
     plan = shared_plan(flow, step + 'with.how = "${ params.how }"')
-    for how, change in {"chdir": "working directory", "set": "variable TOKEN", "unset": "variable PATH"}.items():
+    changes = {"chdir": "working directory", "set": "variable TOKEN", "unset": "variable PATH"}
+    changes |= {"dotenv": "variable TENANT", "umask": "umask", "redirect": "`sys.stderr`"}
+    for how, change in changes.items():
         (failed,) = (await client.wait(await client.start(plan, {"how": how}, bundle=flow))).steps
         assert f"{change}, because other runs use the same process" in f"{failed.error.title} {failed.error.detail}"
-    assert await output(client, await client.start(plan, {"how": "import"}, bundle=flow)) == "import"
+    for _ in range(2):  # the second run finds the module imported
+        assert await output(client, await client.start(plan, {"how": "import"}, bundle=flow)) == "fast"
     plan = shared_plan(flow, step + 'with.how = "${ params.how }"\nexecutor = "process"')
     assert await output(client, await client.start(plan, {"how": "chdir"}, bundle=flow)) == "chdir"
 
@@ -182,7 +216,22 @@ async def test_the_output_of_a_subprocess_stays_with_its_run(client, flow):
     plan = shared_plan(flow, 'nodes.a = { python = "shared_tasks:echo", with.word = "${ run.id }" }')
     for run_id in [await client.start(plan, bundle=flow, run_id=who) for who in ("ada", "bob")]:
         assert (await client.wait(run_id)).status == "succeeded"
-        assert [line.text async for line in client.logs(run_id)] == [run_id] * 2
+        assert [line.text async for line in client.logs(run_id)] == [run_id] * 4
+
+
+async def test_a_thread_that_prints_for_all_runs_reveals_no_secret(capfd, client, flow):
+    text = """
+        params.token = { type = "string", secret = true }
+        nodes.a = { python = "shared_tasks:log_in", with.token = "${ params.token }" }
+    """
+    plan, runs = shared_plan(flow, text), ("ada", "bob")
+    for who in runs:
+        await client.start(plan, {"token": f"pssst-{who}"}, bundle=flow, run_id=who)
+    assert [(await client.wait(who)).status for who in runs] == ["succeeded"] * 2
+    assert sorted([line.text for who in runs async for line in client.logs(who)]) == ["ada has ***", "bob has ***"]
+    server_log = capfd.readouterr().err
+    assert "ada has ***" in server_log
+    assert "pssst" not in server_log
 
 
 @pytest.mark.release

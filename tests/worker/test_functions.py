@@ -218,6 +218,17 @@ async def test_import_time_environment_changes_persist(bench: Bench, monkeypatch
         assert value(await bench.call("sets:f")) == "x"
 
 
+async def test_a_variable_set_by_an_import_inside_a_function_persists(bench, monkeypatch):
+    monkeypatch.setenv("LATE_MODE", "default")
+    (bench.base / "late_settings.py").write_text("import os\nos.environ['LATE_MODE'] = 'production'")
+    (bench.base / "late_importer.py").write_text(
+        "import os\ndef read():\n    import late_settings\n    os.environ['LATE_OWN'] = 'x'\n"
+        "    return os.environ['LATE_MODE']"
+    )
+    assert [(await bench.call("late_importer:read")).value for _ in range(2)] == [b'"production"'] * 2
+    assert "LATE_OWN" not in os.environ
+
+
 async def test_import_time_environment_changes_persist_in_a_busy_worker(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:

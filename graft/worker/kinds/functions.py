@@ -59,7 +59,8 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor)
-        resources.output_capture.attach(attempt.python_step, attempt.redact_output)  # an import may print
+        _ = attempt.redactor  # registers its secrets, which may be printed outside its log
+        resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
         start_observing(attempt.python_step, attempt.assignment)
     is_edited = (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base)
     if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
@@ -87,7 +88,8 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
         return await _run_isolated(attempt)
     hook_libraries()
     step.is_called = True
-    if resources.settings.is_read_only and not (resources.settings.is_isolated or resources.settings.is_job):
+    step.keep_variable = process_state.keep_variable
+    if resources.settings.is_shared_host:
         guard_shared_state()
         step.shares_host = True
     process_state.capture()

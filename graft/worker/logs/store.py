@@ -144,6 +144,7 @@ class StepLog:
         self._encryptor: LogEncryptor | None = None
         self._attempt = attempt
         self._redactor = redactor
+        self.redact_others: Callable[[bytes], bytes] = bytes  # removes the secrets of other attempts
         self._max_bytes = max_bytes
         self._wall = wall
         self._fd: int | None = None
@@ -203,7 +204,8 @@ class StepLog:
                 self._fd = None
 
     def _emit(self, state: _Stream, chunks: list[tuple[bytes, bool]]) -> None:
-        for body, continues in chunks:
+        for chunk, continues in chunks:
+            body = self.redact_others(chunk)
             prefix = b"%s %d %s%s " % (self._time(), self._attempt, state.label, b"+" if continues else b"")
             first_end = body.find(b"\n") if continues else -1
             if first_end >= 0:  # only the first line continues an earlier one

@@ -24,6 +24,7 @@ import trio
 from graft.worker.logs.descriptors import Pipe, StandardDescriptors, duplicate_stream
 from graft.worker.logs.records import capture_logging, printed
 from graft.worker.python.current_step import INIT_LOCK, PythonStep, calling_step, current, running_step
+from graft.worker.settings import WorkerSettings
 
 DESCRIPTOR_SOURCE = "descriptor"
 """The log's source for output that bypassed `sys.stdout`."""
@@ -43,8 +44,10 @@ def report_blocking_step(task: trio.lowlevel.Task, frame: FrameType, seconds: fl
 class OutputCapture:
     """The owner of the stream proxies, which are installed from the first Python step until `close`."""
 
-    def __init__(self, enabled: bool = True) -> None:
-        self._enabled = enabled
+    def __init__(self, settings: WorkerSettings, redact: Callable[[bytes], bytes]) -> None:
+        """`redact` removes the secrets of all steps from output whose writer is unknown."""
+        self._enabled, self._redact = settings.capture_print, redact
+        self._is_for_bundles = settings.serves_one_run  # so Graft prints no results here
         self._proxies: tuple[_Proxy, _Proxy] | None = None
         self._originals: tuple[TextIO | None, TextIO | None] = (None, None)
         self._stdin: tuple[TextIO | None, TextIO] | None = None  # the original, and our replacement
@@ -52,17 +55,17 @@ class OutputCapture:
         self._logging = ExitStack()
         self._initial: dict[str, TextIO | None] = {}  # the original `sys.__stdout__` etc.
         self._descriptors: StandardDescriptors | None = None
-        self._steps: dict[PythonStep, Callable[[bytes], bytes]] = {}  # running steps, oldest first
+        self._steps: dict[PythonStep, None] = {}  # running steps, oldest first
 
-    def attach(self, step: PythonStep, redact: Callable[[bytes], bytes]) -> None:
-        """Send the current task's output to a step's log. `redact` removes its secrets from what goes to another's."""
+    def attach(self, step: PythonStep) -> None:
+        """Send the current task's output to a step's log."""
         current.set(step)
         if self._enabled:
             if self._proxies is None:
                 self._install()
             elif self._steps and self._descriptors is not None:
                 self._descriptors.restore()  # earlier output belongs to other steps
-            self._steps[step] = redact
+            self._steps[step] = None
 
     def detach(self, step: PythonStep) -> None:
         """Stop attributing the current task's output to the step."""
@@ -86,7 +89,8 @@ class OutputCapture:
         self._originals = (sys.stdout, sys.stderr)
         out, err = duplicate_stream(sys.stdout), duplicate_stream(sys.stderr)  # before the descriptors are replaced
         self._descriptors = StandardDescriptors(self._write_unattributed)
-        self._proxies = (_Proxy(out, "out"), _Proxy(err, "err"))
+        redact = self._redact if self._is_for_bundles else None
+        self._proxies = (_Proxy(out, "out", redact), _Proxy(err, "err", redact))
         sys.stdout, sys.stderr = self._proxies
         self._stdin = (sys.stdin, os.fdopen(0, closefd=False))
         sys.stdin = self._stdin[1]
@@ -98,10 +102,9 @@ class OutputCapture:
         self._logging.enter_context(capture_logging())
 
     def _write_unattributed(self, stream: str, data: bytes) -> None:
-        if steps := list(self._steps.items()):
-            for _, redact in steps[:-1]:  # any of them may be the writer
-                data = redact(data)
-            steps[-1][0].log.write(stream, data, DESCRIPTOR_SOURCE)
+        data = self._redact(data)
+        if steps := list(self._steps):
+            steps[-1].log.write(stream, data, DESCRIPTOR_SOURCE)
         elif self._descriptors is not None:
             self._descriptors.write("err", data)
 
@@ -131,17 +134,20 @@ _DESCRIPTORS = {"out": 1, "err": 2}
 
 
 class _Proxy(io.TextIOBase):
-    """A text stream that writes to the log of the running step, or to `real` outside of steps."""
+    """A text stream that writes to the log of the running step, or through `redact` to `real` outside of steps."""
 
-    def __init__(self, real: TextIO | None, stream: str) -> None:
-        self.real = real
+    def __init__(self, real: TextIO | None, stream: str, redact: Callable[[bytes], bytes] | None) -> None:
+        self.real, self._redact = real, redact
         self._stream = stream
         self._buffer = _BufferProxy(self)
 
     def write(self, text: str) -> int:
         step = calling_step()
         if step is None:
-            return self.real.write(text) if self.real is not None else len(text)
+            if self.real is not None:
+                safe = self._redact(text.encode(errors="replace")).decode(errors="replace") if self._redact else text
+                self.real.write(safe)
+            return len(text)
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
         self._forward(step, text.encode("utf-8", "replace"))
@@ -156,7 +162,8 @@ class _Proxy(io.TextIOBase):
         buffer = getattr(self.real, "buffer", None)
         if buffer is None:
             raise io.UnsupportedOperation("this stream only accepts text")
-        return int(buffer.write(data))
+        buffer.write(self._redact(bytes(data)) if self._redact else data)
+        return memoryview(data).nbytes
 
     def _forward(self, step: PythonStep, data: bytes) -> None:
         printed.value = True

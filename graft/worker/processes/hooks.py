@@ -124,6 +124,9 @@ def _wrap_spawn(spawn: Callable[..., int]) -> Callable[..., int]:
         processes = processes_of(step)
         inherited = copy_environment() if env is None else env
         environment = {name: value for name, value in inherited.items() if os.fsencode(name) != TAG.encode()}
+        if step.shares_host:  # these come first, so the caller's redirections override them
+            pipes = [(os.POSIX_SPAWN_DUP2, descriptor_of(step, name), fd) for fd, name in ((1, "out"), (2, "err"))]
+            options["file_actions"] = [*pipes, *(options.get("file_actions") or ())]
         tagged = functools.partial(spawn, path, argv, {**environment, TAG: processes.tag}, **options)
         try:
             pid = tagged() if "setpgroup" in options else tagged(setsid=True)
@@ -141,6 +144,11 @@ def _wrap_system(system: Callable[[Any], int]) -> Callable[[Any], int]:
         step = owning_step()
         if step is None:
             return system(command)
+        if step.shares_host:  # or it would write to the log of another run
+            import subprocess
+
+            code = subprocess.call(command, shell=True)
+            return code << 8 if code >= 0 else -code  # a wait status
         tag = processes_of(step).tag  # needs no shell quoting
         return system(b"export %s=%s; %s" % (TAG.encode(), tag.encode(), os.fsencode(command)))
 

@@ -22,10 +22,12 @@ import traceback
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from graft.usercode.source_tracking import is_project_code
-from graft.worker.python.current_step import calling_step
+from graft.worker.python.current_step import INIT_LOCK, PythonStep, calling_step
+
+_DELEGATES: Final = sys.stdlib_module_names | {"dotenv"}
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)  # the signals that stop Graft
 
@@ -133,7 +135,7 @@ ACCESSORS: tuple[tuple[str, Callable[[], Any], Callable[[Any], object]], ...] = 
     ("default socket timeout", socket.getdefaulttimeout, socket.setdefaulttimeout),
     ("garbage collector", gc.isenabled, lambda before: gc.enable() if before else gc.disable()),
 )
-"""The name, getter and setter of each piece of state."""
+"""The name, getter and setter of each piece of state. `keep_variable` relies on the first."""
 
 _GETTERS: Final = tuple(get for _, get, _ in ACCESSORS)
 
@@ -178,6 +180,13 @@ class ProcessState:
             else:
                 self._baseline[index] = now
 
+    def keep_variable(self, name: bytes, value: bytes | None) -> None:
+        """Make a change to an environment variable part of the baseline. None means that it is unset."""
+        with INIT_LOCK:
+            if baseline := self._baseline:
+                others = {other: text for other, text in baseline[0].items() if other != name}
+                baseline[0] = others if value is None else others | {name: value}
+
     def forget_imports(self) -> None:
         """Reset the import tracking after modules have been unloaded."""
         self._imported.clear()
@@ -206,41 +215,67 @@ class ProcessState:
         return changed
 
 
-@functools.cache
-def guard_shared_state() -> None:
-    """Keep the steps of a shared host from changing the working directory or the environment variables."""
-    for name in ("chdir", "fchdir"):
-        setattr(os, name, _guard(getattr(os, name), _check_directory))
+def hook_variables() -> None:
+    """Observe changes to environment variables, to keep those that a step's imports make. Call this once."""
     for name in ("putenv", "unsetenv"):  # `os.environ` calls these
         setattr(os, name, _guard(getattr(os, name), _check_variable))
 
 
-def _guard(function: Callable[..., None], check: Callable[..., None]) -> Callable[..., None]:
+@functools.cache
+def guard_shared_state() -> None:
+    """Keep the steps of a shared host from making changes that the steps of other runs would see."""
+    for name, check in (("chdir", _check_directory), ("fchdir", _check_directory), ("umask", _check_umask)):
+        setattr(os, name, _guard(getattr(os, name), check))
+    for manager in (contextlib.redirect_stdout, contextlib.redirect_stderr):
+        manager.__enter__ = _guard(manager.__enter__, _check_redirection)  # type: ignore[method-assign]
+
+
+def _guard(function: Callable[..., Any], check: Callable[..., None]) -> Callable[..., Any]:
     @functools.wraps(function)
-    def call(*arguments: Any, **options: Any) -> None:
+    def call(*arguments: Any, **options: Any) -> Any:
         step = calling_step()
-        if step is not None and step.shares_host and step.pid == os.getpid():  # a fork has its own state
-            check(*arguments, *options.values())
-        function(*arguments, **options)
+        if step is not None and step.pid == os.getpid():  # a fork has its own state
+            check(step, *arguments, *options.values())
+        return function(*arguments, **options)
 
     return call
 
 
-def _check_directory(path: Any) -> None:
-    if not os.path.samestat(os.stat(path), os.stat(".")):
+def _origin() -> Literal["graft", "import", "library", "flow"]:
+    """Return what kind of code called a guarded function. The packages in `_DELEGATES` act for their caller."""
+    callers = []
+    for frame, _ in traceback.walk_stack(sys._getframe(3)):
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package == "graft":
+            break
+        if frame.f_code.co_name == "<module>" and "__spec__" in frame.f_globals:
+            return "import"
+        if package not in _DELEGATES:
+            callers.append(frame.f_code.co_filename)
+    return "graft" if not callers else "flow" if is_project_code(callers[0]) else "library"
+
+
+def _check_directory(step: PythonStep, path: Any) -> None:
+    if step.shares_host and not os.path.samestat(os.stat(path), os.stat(".")):
         raise _refusal("change the working directory", "use absolute paths, or `cwd=` for a subprocess")
 
 
-def _check_variable(name: str | bytes, value: str | bytes | None = None) -> None:
-    """Refuse a change by the flow's code. Imports and installed libraries set the same variables for every run."""
-    if os.environb.get(os.fsencode(name)) == (None if value is None else os.fsencode(value)):
-        return
-    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe(2))]
-    packages = [frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames]
-    caller = next((index for index, package in enumerate(packages) if package not in sys.stdlib_module_names), None)
-    if caller is None or "importlib" in packages or packages[caller] == "graft":
-        return
-    if is_project_code(frames[caller].f_code.co_filename):
+def _check_umask(step: PythonStep, _: int) -> None:
+    if step.shares_host and _origin() == "flow":
+        raise _refusal("change the umask", "set the mode of each file, or use `umask=` for a subprocess")
+
+
+def _check_redirection(step: PythonStep, _: object) -> None:
+    if step.shares_host and _origin() == "flow":
+        raise _refusal("redirect `sys.stdout` or `sys.stderr`", "pass the stream to the code that writes")
+
+
+def _check_variable(step: PythonStep, name: str | bytes, value: str | bytes | None = None) -> None:
+    """Keep a change that is made only once per process. In a shared host, also keep a library's, and refuse others."""
+    name, value, origin = os.fsencode(name), None if value is None else os.fsencode(value), _origin()
+    if step.keep_variable and (origin == "import" or (step.shares_host and origin == "library")):
+        step.keep_variable(name, value)
+    elif step.shares_host and origin == "flow" and os.environb.get(name) != value:
         alternative = "set it at the top of the module, pass the value as an argument, or use `env=` for a subprocess"
         raise _refusal(f"change the environment variable {os.fsdecode(name)}", alternative)
 
