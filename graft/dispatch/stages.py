@@ -47,7 +47,7 @@ class Wait(NamedTuple):
     """Work that delays an attempt. It returns an outcome, or None to start the attempt again from the same stage."""
 
     work: Callable[[], Awaitable[Outcome | None]]
-    grace_seconds: float = 0.0  # how long it continues once the attempt is cancelled
+    linger_seconds: float = 0.0  # how long it continues once the attempt is cancelled
 
 
 class Stage:
@@ -91,7 +91,7 @@ class Pipeline:
     def cancel(self, key: StepKey, token: int) -> None:
         if (key, token) in self._waiting:
             scope, wait = self._waiting[key, token]
-            scope.deadline = min(scope.deadline, trio.current_time() + wait.grace_seconds)
+            scope.deadline = min(scope.deadline, trio.current_time() + wait.linger_seconds)
             self._cancelled.add((key, token))
         else:
             for worker in self._workers:
@@ -142,7 +142,7 @@ class Pipeline:
         attempt.assignment = attempt.received.pop()
         identity = (attempt.assignment.key, attempt.assignment.token)
         _, wait = self._waiting.pop(identity)
-        if identity in self._cancelled and (outcome is None or outcome.lacks or not wait.grace_seconds):
+        if identity in self._cancelled and (outcome is None or outcome.lacks or not wait.linger_seconds):
             outcome = Outcome("cancelled")  # it never started
         self._cancelled.discard(identity)
         if outcome is None:

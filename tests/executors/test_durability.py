@@ -45,8 +45,8 @@ def engine_jobs(project):
 def graft_and_clean_up(project, *arguments):
     """Run a command that waits for the jobs of earlier processes to be removed, instead of giving up after seconds."""
     program = (
-        "import sys; from graft.cli import main; from graft.dispatch.jobs import reaper; "
-        f"reaper.EXIT_SECONDS = reaper.SHORT_EXIT_SECONDS = {TIMEOUT_SECONDS}; sys.exit(main())"
+        "import sys; from graft.cli import main; from graft.dispatch.jobs import runner; "
+        f"runner.EXIT_SECONDS = runner.SHORT_EXIT_SECONDS = {TIMEOUT_SECONDS}; sys.exit(main())"
     )
     options = {"cwd": project.directory, "env": environment() | project.variables, "stdin": subprocess.DEVNULL}
     subprocess.run([sys.executable, "-c", program, *arguments], check=True, **options)

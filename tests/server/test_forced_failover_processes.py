@@ -56,7 +56,7 @@ async def offline(fleet, id, *words, code=0):
 
 
 async def assert_fenced(fleet, id):
-    assert await fleet.ended(id, SECONDS) == 2
+    assert await fleet.wait_for_exit(id, SECONDS) == 2
     assert f"{id} is fenced" in fleet.tail(id, 3)
 
 

@@ -305,7 +305,9 @@ def test_core_tier_rejects_full_disk() -> None:
 @pytest.mark.parametrize(("call", "message"), PAST_THE_ADAPTERS)
 def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, message: str) -> None:
     module, _, rest = call.partition(".")
-    real = edit("cluster.leases:Lease.may_start", "self._clock.monotonic()", f"(__import__('{module}').{rest} or 0)")
+    real = edit(
+        "member.cluster.leases:Lease.may_start", "self._clock.monotonic()", f"(__import__('{module}').{rest} or 0)"
+    )
     result = first_finding(synthetic("real", "a lease by what is real", real), 1)
     assert result is not None
     assert f"graft.member.cluster.leases, line 3, {message}" in result.findings[0].text
@@ -315,7 +317,7 @@ def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, message: s
 
 def test_livelock_is_reported() -> None:
     spins = edit(
-        "raft_driver.driver:RaftDriver._run_timer", "trio.move_on_after(self._timer_due - now)", "trio.move_on_after(0)"
+        "raft.driver.driver:RaftDriver._run_timer", "trio.move_on_after(self._timer_due - now)", "trio.move_on_after(0)"
     )
     result = first_finding(synthetic("spins", "a loop without a rest", spins), 1)
     assert result is not None

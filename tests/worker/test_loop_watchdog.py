@@ -11,14 +11,14 @@ from tests.support.attempts import Bench, const, everywhere
 # The real limit applies only while the step is on line 8, so that a stall of the machine is not reported elsewhere.
 STEPS = f"""
 import os, time, trio
-from graft.worker.python import loop_watchdog
+from graft.worker.python import watchdogs
 
 async def blocks(log):
-    lifted = loop_watchdog.BLOCKED_SECONDS
+    lifted = watchdogs.BLOCKED_SECONDS
     try:
-        while not os.access(log, os.F_OK): loop_watchdog.BLOCKED_SECONDS = {BLOCKED_SECONDS}; time.sleep(0.01)
+        while not os.access(log, os.F_OK): watchdogs.BLOCKED_SECONDS = {BLOCKED_SECONDS}; time.sleep(0.01)
     finally:
-        loop_watchdog.BLOCKED_SECONDS = lifted
+        watchdogs.BLOCKED_SECONDS = lifted
 
 async def blocks_in_a_task(log):
     async with trio.open_nursery() as nursery:

@@ -211,10 +211,8 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
     known = KnownCluster(parts.hub)
     prober = _make_prober(parts, known)
     serving.dispatch.handlers["Cluster"] = {"Probe": prober.handle_probe}
-    is_new = not serving.identity.cluster
-    if is_new:
+    if not serving.identity.cluster:
         await _found_or_join(parts, prober, peers)
-        serving.dispatch.is_founding = bool(serving.identity.founders)
     BlobDirectory(parts.directory / FILES).clear_leftovers()
     hosting = _prepare_hosts(parts, settings)
     async with (
@@ -298,7 +296,7 @@ async def _found_or_join(parts: _Components, prober: Prober, peers: Peers) -> No
     serving = parts.serving
     role = serving.settings.resources.initial_role
     serving.identity, addresses = await prober.found_or_join(peers, role, serving.log_waiting)
-    serving.dispatch.wait_reason = ""
+    serving.dispatch.wait_reason, serving.dispatch.is_founding = "", bool(serving.identity.founders)
     await prober.save()
     for id, address in addresses.items():
         parts.hub.set_address(id, address)

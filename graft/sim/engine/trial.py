@@ -43,7 +43,7 @@ KINDS: Final = {
     "set_clock": 1,
     "upgrade": 8,
 }
-"""The relative weight of each fault kind in `graft.sim.engine.faults`."""
+"""The relative weight of each fault kind in `graft.sim.engine.injectors`."""
 
 MAX_FAULTS: Final = 24
 MAX_MS: Final = 4000

@@ -71,7 +71,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "gap13",
         "held messages are released one ticket early",
-        edit("raft_driver.writes:WriteQueue.mark_synced", "[0][0] <= self._synced", "[0][0] <= self._synced + 1"),
+        edit("raft.driver.writes:WriteQueue.mark_synced", "[0][0] <= self._synced", "[0][0] <= self._synced + 1"),
     ),
     synthetic(
         "gap14",

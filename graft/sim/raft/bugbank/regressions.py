@@ -112,7 +112,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "found14",
         "a snapshot covers replayed entries that are not committed",
         edit(
-            "raft_driver.replica:Replica._take_snapshot",
+            "raft.driver.replica:Replica._take_snapshot",
             "if self._applier.delivered < self._applier.applied:",
             "if False:",
         ),

@@ -42,34 +42,34 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "shell1",
         "what a leader did not answer is not asked again",
-        edit("cluster.submission:SubmissionQueue._replied", "self._requeue(batch.items)", "pass"),
+        edit("member.cluster.submission:SubmissionQueue._replied", "self._requeue(batch.items)", "pass"),
     ),
     synthetic(
         "shell2",
         "a command that the log refused for a moment is dropped",
-        edit("cluster.submission:SubmissionQueue._rejected", "self._requeue([item])", "pass"),
+        edit("member.cluster.submission:SubmissionQueue._rejected", "self._requeue([item])", "pass"),
     ),
     synthetic(
         "shell3",
         "attempts that waited for a lease are forgotten",
-        edit("cluster.leases:Lease._caught_up", "self._host.start_held()", "pass"),
+        edit("member.cluster.leases:Lease._caught_up", "self._host.start_held()", "pass"),
     ),
     synthetic(
         "shell4",
         "role changes are not signalled",
-        edit("raft_driver.driver:RaftDriver._report_role", "self._role_changed.set()", "pass"),
+        edit("raft.driver.driver:RaftDriver._report_role", "self._role_changed.set()", "pass"),
     ),
     synthetic(
         "shell5",
         "the log writer is not woken",
-        edit("raft_driver.writer:Writer.wake", "self._wake.set()", "pass"),
+        edit("raft.driver.syncer:Writer.wake", "self._wake.set()", "pass"),
     ),
     synthetic(
         "shell6",
         "a batch counts as synced while it is being written",
-        edit("raft_driver.syncer:_Commit.run", "if self._result is None:", "if False:"),
+        edit("raft.driver.syncer:_Commit.run", "if self._result is None:", "if False:"),
         edit(
-            "raft_driver.syncer:_Commit.run",
+            "raft.driver.syncer:_Commit.run",
             "assert self._result is not None",
             "return await trio.lowlevel.checkpoint()",
         ),
@@ -92,7 +92,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "shell9",
         "leader tasks continue after losing leadership",
         edit(
-            "engine_driver.leader_tasks:LeaderTasks._lead",
+            "engine.driver.leader_tasks:LeaderTasks._lead",
             "while self._driver.leads and self._driver.term == term:",
             "while True:",
         ),
@@ -100,12 +100,16 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "shell10",
         "a result references an unreplicated artifact",
-        edit("cluster.files:FileExchange.replicate", "while not has_quorum(self._voters(), replicas):", "while False:"),
+        edit(
+            "member.cluster.files:FileExchange.replicate",
+            "while not has_quorum(self._voters(), replicas):",
+            "while False:",
+        ),
     ),
     synthetic(
         "shell11",
         "a watch restarts from the beginning after failover",
-        edit("client.watches:Watch.pump", "self.request.after = reply.seq", "pass"),
+        edit("client.streams:Watch.pump", "self.request.after = reply.seq", "pass"),
     ),
     synthetic(
         "shell12",
@@ -116,7 +120,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "shell13",
         "an artifact is removed before a result references it",
         edit(
-            "maintenance.blob_collector:FileCollector._safe_cutoff",
+            "service.maintenance.blob_collector:FileCollector._safe_cutoff",
             "return min([now, *(start - SKEW_SECONDS for start in starts)])",
             "return now",
         ),

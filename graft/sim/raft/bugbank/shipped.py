@@ -25,7 +25,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "every driver that sends from one queue",
         (
             edit(
-                "raft_driver.writes:WriteQueue.hold",
+                "raft.driver.writes:WriteQueue.hold",
                 "if self.is_synced(after):",
                 'if after <= self._synced or type(message).__name__ == "AppendReply":',
             ),
@@ -143,7 +143,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "a writer that lets votes go first",
         (
             edit(
-                "raft_driver.writes:WriteQueue.enqueue",
+                "raft.driver.writes:WriteQueue.enqueue",
                 "self._queue.append(write)",
                 "vote = isinstance(write, fx.Persist) and not write.entries and write.truncate_from is None\n"
                 "    (self._queue.appendleft if vote else self._queue.append)(write)",
@@ -160,7 +160,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "14d",
         "driver keeps held replies across a term change",
         "etcd raft, async storage writes",
-        (edit("raft_driver.writes:WriteQueue.drop_held", "self._held.clear()", "pass"),),
+        (edit("raft.driver.writes:WriteQueue.drop_held", "self._held.clear()", "pass"),),
     ),
     Bug(
         "15",
@@ -175,7 +175,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         (
             edit("raft.rounds:lease_valid", "and s.now < s.lead.lease_until", ""),
             edit(
-                "raft_driver.requests:Requests._run_query",
+                "raft.driver.requests:Requests._run_query",
                 "if read.valid_until is not None and self._clock.monotonic() > read.valid_until:",
                 "if False:",
             ),
@@ -193,7 +193,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "17",
         "fsync error retried",
         "PostgreSQL 2018, many others",
-        (edit("raft_driver.lanes:Lane.fail", "isinstance(error, StoreFull)", "isinstance(error, StorageError)"),),
+        (edit("raft.driver.lanes:Lane.fail", "isinstance(error, StoreFull)", "isinstance(error, StorageError)"),),
     ),
     Bug(
         "18",
@@ -201,7 +201,7 @@ BUGS: Final[tuple[Bug, ...]] = (
         "Zookeeper, LogCabin (FAST 2018)",
         (
             edit(
-                "raft_driver.bootstrap:open_member",
+                "raft.driver.bootstrap:open_member",
                 "bounds = store.bounds()",
                 "bounds = store.bounds()\n"
                 "    bad = store.damaged(bounds.applied + 1, bounds.last)\n"
