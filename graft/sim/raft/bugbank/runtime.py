@@ -109,7 +109,7 @@ BUGS: Final[tuple[Bug, ...]] = (
     synthetic(
         "shell11",
         "a watch restarts from the beginning after failover",
-        edit("client.streams:Watch.pump", "self.request.after = reply.seq", "pass"),
+        edit("client.streams:Watch._deliver", "self.request.after = event.seq", "pass"),
     ),
     synthetic(
         "shell12",
