@@ -22,7 +22,7 @@ BREACHES = [
     ("graft/plan/records.py", "import graft.engine", "layers"),
     ("graft/errors.py", "import graft.plan", "layers"),
     ("graft/raft/__init__.py", "import graft.engine", "layers"),
-    ("graft/worker/__init__.py", "import graft.raft.driver", "layers"),
+    ("graft/worker/__init__.py", "import graft.raft.driver", "drivers"),
     ("graft/raft/state.py", "import graft.raft.roles", "raft"),
     ("graft/engine/__init__.py", "import graft.usercode", "layers"),
     ("graft/member/cluster/__init__.py", "import graft.cli", "layers"),
