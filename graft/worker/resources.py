@@ -75,10 +75,10 @@ class WorkerResources:
         self.logs = LogStore(settings.log_dir)
         self.blobs = None if settings.file_dir is None else BlobDirectory(settings.file_dir)
         self.output_locks = OutputLocks(settings.file_dir, settings.lock_dir)
-        self.run_directory = RunDirectory()
         self.secrets = SecretResolver(settings.secrets)
         self.output_capture = OutputCapture(settings, self.secrets.redact_all)
         self.process_state = ProcessState()
+        self.run_directory = RunDirectory(self.process_state)
         self.watchdog = LoopWatchdog(report_blocking_step)
         self.gil_contention = GilContention()
         self.attempts: set[Pausable] = set()  # those that have started and not finished

@@ -192,3 +192,24 @@ async def test_runs_wait_for_a_host_at_the_limit_and_can_be_cancelled(member, fl
         assert [await output(client, who) for who in ("ada", "eve")] == ["ada", "eve"]
         assert (len(await advice("ada")), len(await advice("eve"))) == (0, 1)
     assert not (tmp_path / "meeting/bob").exists()
+
+
+@pytest.mark.slow
+async def test_the_variables_that_a_flow_sets_on_import_do_not_reach_the_next_run_in_its_host(member, flow):
+    (flow / "modes.py").write_text(
+        "import os\nos.environ.setdefault('EARLY', open('mode').read())\n"
+        "def read():\n    import late_mode\n    return [os.getpid(), os.environ['EARLY'], os.environ['LATE']]"
+    )
+    (flow / "late_mode.py").write_text("import os\nos.environ.setdefault('LATE', open('mode').read())")
+    text = """
+        nodes.first.python = "modes:read"
+        nodes.second = { needs = ["first"], python = "modes:read" }
+        outputs.o = "${ second.out }"
+    """
+    plan, results = compile_flow(flow, text).plan, []
+    async with member() as client:
+        for mode in ("old", "new"):
+            (flow / "mode").write_text(mode)
+            results.append(await output(client, await client.start(plan, bundle=flow)))
+    pid = results[0][0]
+    assert results == [[pid, "old", "old"], [pid, "new", "new"]]

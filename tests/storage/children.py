@@ -100,7 +100,7 @@ def commit_until_refused(path: str, limit: str) -> None:
         store.commit(WriteBatch(purge_to=3 * n, changes=[("values", i.to_bytes(8, "big"), None) for i in range(1, n)]))
         end = store.bounds().last + 1  # the log may have accepted a batch that the state rejected
         store.commit(WriteBatch(entries=[LogEntry(end, 1, b"x" * 3000)]))
-        report("goes on", store.bounds().last == end)
+        report("writable", store.bounds().last == end)
     except StorageError as error:
         report("refuses", type(error).__name__)
     store.close()

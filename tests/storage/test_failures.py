@@ -40,7 +40,7 @@ def test_file_size_limit_raises_store_full(tmp_path: Path) -> None:
     assert int(batches) > 10
     assert f"no space left for {path}" in lines[0]
     assert "no recorded data was lost" in lines[0]
-    assert lines[1:] == ["intact True", "goes on True"]
+    assert lines[1:] == ["intact True", "writable True"]
     check_survivor(path, int(batches))
 
 
@@ -60,7 +60,7 @@ def test_full_disk_is_reported_and_recoverable(small_disk: Path) -> None:
     assert code == 0
     error, _, batches, *_ = lines[0].split()
     assert error == "StoreFull"
-    assert lines[1:] == ["intact True", "goes on True"]
+    assert lines[1:] == ["intact True", "writable True"]
     check_survivor(path, int(batches))
 
 

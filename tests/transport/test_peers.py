@@ -386,8 +386,8 @@ async def test_probe_detects_a_duplicate_of_the_accepting_side() -> None:
 LIES = {
     "no message": b"\xc1rubbish",
     "truncated": peers.encode_message(RpcRequest("a", "b", 1, 2, "propose", b"body"))[:-3],
-    "of somebody else": peers.encode_message(message(1, "c", "b")),
-    "for somebody else": peers.encode_message(message(1, "a", "c")),
+    "wrong sender": peers.encode_message(message(1, "c", "b")),
+    "wrong recipient": peers.encode_message(message(1, "a", "c")),
 }
 
 

@@ -2,7 +2,7 @@
 
 A process has one working directory and one module of each name, and a module knows its directory by `__file__`. So a
 host that serves one run at a time changes its directory and imports the flow's modules again for the next run.
-Installed packages stay loaded.
+Installed packages stay loaded, and so do the environment variables that they set.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Final
 from graft.usercode.import_path import bundled_import_path, import_variables
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import AttemptLost
+from graft.worker.python.process_state import ProcessState
 
 NEEDS_NEW_HOST: Final = "the flow's modules cannot be imported a second time in this process"
 
@@ -27,7 +28,8 @@ def needs_new_host(outcome: Outcome) -> bool:
 class RunDirectory:
     """The run that this process is set up for."""
 
-    def __init__(self) -> None:
+    def __init__(self, process_state: ProcessState) -> None:
+        self._process_state = process_state
         self._current: tuple[bytes, Path, int] | None = None  # bundle copy, base directory, `since_ns`
         self._home = "/"  # the working directory outside of bundled runs
         self._python_path: str | None = None  # likewise
@@ -49,7 +51,8 @@ class RunDirectory:
         elif previous[0] != workspace.bundle:
             from graft.usercode.loaded_modules import unload_directory
 
-            unload_directory(os.fsdecode(previous[0]))
+            unload_directory(directory := os.fsdecode(previous[0]))
+            self._process_state.undo_imports(directory)
         try:
             os.chdir(assignment.base if target else self._home)
         except OSError as error:

@@ -37,7 +37,7 @@ from graft.worker.python.added_nodes import encode_added
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
-from graft.worker.python.process_state import guard_shared_state
+from graft.worker.python.process_state import guard_shared_state, hook_variables
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_typed, with_decoder
@@ -59,6 +59,8 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor)
+        attempt.python_step.keep_variable = process_state.keep_variable
+        hook_variables()
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log
         resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
         start_observing(attempt.python_step, attempt.assignment)
@@ -88,7 +90,6 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
         return await _run_isolated(attempt)
     hook_libraries()
     step.is_called = True
-    step.keep_variable = process_state.keep_variable
     if resources.settings.is_shared_host:
         guard_shared_state()
         step.shares_host = True

@@ -44,7 +44,7 @@ class PythonStep:
         self.variables: list[bytes] = []  # `NAME=value`, added to the environment of its subprocesses
         self.arguments: dict[str, Any] = {}  # as the function received them; only if the step is cached
         self.stop_observing: Callable[[], None] = lambda: None  # see `graft.worker.cache.retained_reads`
-        self.keep_variable: Callable[[bytes, bytes | None], None] | None = None  # see `ProcessState`
+        self.keep_variable: Callable[[bytes, bytes | None, str], None] | None = None  # see `ProcessState`
 
     @property
     def log(self) -> StepLog:

@@ -7,7 +7,6 @@ import functools
 from graft.worker.debugging.breakpoints import hook_pdb
 from graft.worker.pools.hooks import hook_pools
 from graft.worker.processes.hooks import hook_processes
-from graft.worker.python.process_state import hook_variables
 
 
 @functools.cache
@@ -16,4 +15,3 @@ def hook_libraries() -> None:
     hook_processes()
     hook_pools()
     hook_pdb()
-    hook_variables()

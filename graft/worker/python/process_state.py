@@ -80,6 +80,12 @@ def _set_variables(before: dict[bytes, bytes]) -> None:
     time.tzset()  # libc and `time` cache TZ
 
 
+def _with_variable(variables: dict[bytes, bytes], name: bytes, value: bytes | None) -> dict[bytes, bytes]:
+    """Return a copy in which a variable has `value`, or is unset if that is None."""
+    others = {other: text for other, text in variables.items() if other != name}
+    return others if value is None else others | {name: value}
+
+
 def _signals() -> tuple[Any, ...]:
     return tuple(map(_handler_of, SIGNALS))
 
@@ -135,7 +141,7 @@ ACCESSORS: tuple[tuple[str, Callable[[], Any], Callable[[Any], object]], ...] = 
     ("default socket timeout", socket.getdefaulttimeout, socket.setdefaulttimeout),
     ("garbage collector", gc.isenabled, lambda before: gc.enable() if before else gc.disable()),
 )
-"""The name, getter and setter of each piece of state. `keep_variable` relies on the first."""
+"""The name, getter and setter of each piece of state. `ProcessState` relies on the first being the variables."""
 
 _GETTERS: Final = tuple(get for _, get, _ in ACCESSORS)
 
@@ -154,6 +160,7 @@ class ProcessState:
     def __init__(self) -> None:
         self._baseline: list[Any] = []  # empty until captured
         self._imported: set[tuple[str, Path]] = set()
+        self._replaced: dict[tuple[str, bytes], bytes | None] = {}  # earlier values, by importing file and variable
 
     def importing(self, target: str, base: Path) -> contextlib.AbstractContextManager[None]:
         """Return a context for importing a target, in which state changes become part of the baseline."""
@@ -180,12 +187,21 @@ class ProcessState:
             else:
                 self._baseline[index] = now
 
-    def keep_variable(self, name: bytes, value: bytes | None) -> None:
-        """Make a change to an environment variable part of the baseline. None means that it is unset."""
+    def keep_variable(self, name: bytes, value: bytes | None, module_file: str) -> None:
+        """Make an imminent change to a variable part of the baseline. `module_file` is the import that makes it."""
         with INIT_LOCK:
+            self._replaced.setdefault((module_file, name), os.environb.get(name))
             if baseline := self._baseline:
-                others = {other: text for other, text in baseline[0].items() if other != name}
-                baseline[0] = others if value is None else others | {name: value}
+                baseline[0] = _with_variable(baseline[0], name, value)
+
+    def undo_imports(self, directory: str) -> None:
+        """Revert the variables that the modules below `directory` set, once those have been unloaded."""
+        with INIT_LOCK:
+            for file, name in [key for key in reversed(self._replaced) if key[0].startswith(f"{directory}/")]:
+                value = self._replaced.pop((file, name))
+                _set_variables(_with_variable(copy_environment(), name, value))
+                if baseline := self._baseline:
+                    baseline[0] = _with_variable(baseline[0], name, value)
 
     def forget_imports(self) -> None:
         """Reset the import tracking after modules have been unloaded."""
@@ -215,8 +231,9 @@ class ProcessState:
         return changed
 
 
+@functools.cache
 def hook_variables() -> None:
-    """Observe changes to environment variables, to keep those that a step's imports make. Call this once."""
+    """Observe changes to environment variables, to keep those that a step's imports make."""
     for name in ("putenv", "unsetenv"):  # `os.environ` calls these
         setattr(os, name, _guard(getattr(os, name), _check_variable))
 
@@ -241,18 +258,21 @@ def _guard(function: Callable[..., Any], check: Callable[..., None]) -> Callable
     return call
 
 
-def _origin() -> Literal["graft", "import", "library", "flow"]:
-    """Return what kind of code called a guarded function. The packages in `_DELEGATES` act for their caller."""
+def _origin() -> tuple[Literal["graft", "import", "library", "flow"], str]:
+    """Return what kind of code called a guarded function, and the file that is being imported, if any.
+
+    The packages in `_DELEGATES` act for their caller.
+    """
     callers = []
     for frame, _ in traceback.walk_stack(sys._getframe(3)):
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package == "graft":
             break
         if frame.f_code.co_name == "<module>" and "__spec__" in frame.f_globals:
-            return "import"
+            return "import", frame.f_code.co_filename
         if package not in _DELEGATES:
             callers.append(frame.f_code.co_filename)
-    return "graft" if not callers else "flow" if is_project_code(callers[0]) else "library"
+    return "graft" if not callers else "flow" if is_project_code(callers[0]) else "library", ""
 
 
 def _check_directory(step: PythonStep, path: Any) -> None:
@@ -261,20 +281,21 @@ def _check_directory(step: PythonStep, path: Any) -> None:
 
 
 def _check_umask(step: PythonStep, _: int) -> None:
-    if step.shares_host and _origin() == "flow":
+    if step.shares_host and _origin()[0] == "flow":
         raise _refusal("change the umask", "set the mode of each file, or use `umask=` for a subprocess")
 
 
 def _check_redirection(step: PythonStep, _: object) -> None:
-    if step.shares_host and _origin() == "flow":
+    if step.shares_host and _origin()[0] == "flow":
         raise _refusal("redirect `sys.stdout` or `sys.stderr`", "pass the stream to the code that writes")
 
 
 def _check_variable(step: PythonStep, name: str | bytes, value: str | bytes | None = None) -> None:
     """Keep a change that is made only once per process. In a shared host, also keep a library's, and refuse others."""
-    name, value, origin = os.fsencode(name), None if value is None else os.fsencode(value), _origin()
+    name, value = os.fsencode(name), None if value is None else os.fsencode(value)
+    origin, module_file = _origin()
     if step.keep_variable and (origin == "import" or (step.shares_host and origin == "library")):
-        step.keep_variable(name, value)
+        step.keep_variable(name, value, module_file)
     elif step.shares_host and origin == "flow" and os.environb.get(name) != value:
         alternative = "set it at the top of the module, pass the value as an argument, or use `env=` for a subprocess"
         raise _refusal(f"change the environment variable {os.fsdecode(name)}", alternative)

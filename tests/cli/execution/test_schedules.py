@@ -25,7 +25,7 @@ FLOW = """
     [params.day]
     type = "date"
     [nodes.a]
-    run = 'echo "$DAY" | tee -a days; test "$DAY" != 2026-03-02 || test -e mended'
+    run = 'echo "$DAY" | tee -a days; test "$DAY" != 2026-03-02 || test -e fixed'
     env = { DAY = "${ params.day }" }
     [outputs]
     day = "${ a.out }"
@@ -114,7 +114,7 @@ def test_backfill_runs_each_scheduled_time_once(graft: Graft) -> None:
     assert result.code == 1
     assert "4 scheduled runs, 1 did not succeed" in result.err
     assert sorted(Path("days").read_text().split()) == [f"2026-03-0{day}" for day in range(1, 5)]
-    Path("mended").touch()
+    Path("fixed").touch()
     assert graft("retry", "report@2026-03-02T05:00:00Z").code == 0
     result = graft(*arguments[:4], "--to", "2026-03-05T12:00")
     assert result.code == 0

@@ -135,9 +135,9 @@ def test_failed_attempts_and_undo_are_replayed(graft: Graft) -> None:
     assert result.code == 0
     assert "charge" in result.out
     assert summary_lines(result)[0].endswith(": a step failed: exit.7: the command exited with 7")
-    mended = summary_lines(graft("replay", "--edit", 'charge="paid"'))
-    assert "  is not undone  reserve" in mended
-    assert mended[-1].startswith("replayed: succeeded")
+    fixed = summary_lines(graft("replay", "--edit", 'charge="paid"'))
+    assert "  is not undone  reserve" in fixed
+    assert fixed[-1].startswith("replayed: succeeded")
 
 
 def test_retried_run_replays_to_final_outcome(graft: Graft) -> None:

@@ -180,8 +180,8 @@ def test_upgrade_uploads_current_files(graft: Graft, write: Write, tmp_path: Pat
     write("step.sh", "exit 3")
     with background_server(tmp_path / "server") as address:
         assert graft("run", "flow.toml", "--id", "r", "--server", address).code == 1
-        write("step.sh", "echo mended")
+        write("step.sh", "echo fixed")
         assert graft("retry", "r", "--server", address).code == 1  # uses the original bundle
         result = graft("upgrade", "r", "--to", "flow.toml", "--server", address)
         assert result.code == 0, result.err
-        assert "echo mended" in graft("logs", "r", "b", "--server", address).out
+        assert "echo fixed" in graft("logs", "r", "b", "--server", address).out

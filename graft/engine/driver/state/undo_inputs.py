@@ -1,4 +1,4 @@
-"""What a retry or an upgrade must preserve of earlier effects: snapshots of undo inputs, and map item identity.
+"""Snapshots of undo inputs and the identity of map items, which a retry or an upgrade must preserve.
 
 An undo is evaluated when it starts. By then a later generation may have replaced the results, items and params that it
 reads, and the `env` and `cwd` that it inherits. So the command that opens a generation carries a snapshot of them for
