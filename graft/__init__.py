@@ -16,6 +16,18 @@ TYPE_CHECKING = False  # importing `typing` would delay the Ctrl-C handler
 if TYPE_CHECKING:
     from typing import Any
 
+    from graft.async_flows.api import now as now
+    from graft.async_flows.api import random as random
+    from graft.async_flows.api import restart as restart
+    from graft.async_flows.api import uuid4 as uuid4
+    from graft.async_flows.exceptions import Rejected as Rejected
+    from graft.async_flows.exceptions import StepFailed as StepFailed
+    from graft.async_flows.exceptions import StepTimedOut as StepTimedOut
+    from graft.async_flows.scopes import CancelScope as CancelScope
+    from graft.async_flows.scopes import Nursery as Nursery
+    from graft.async_flows.scopes import fail_after as fail_after
+    from graft.async_flows.scopes import move_on_after as move_on_after
+    from graft.async_flows.scopes import open_nursery as open_nursery
     from graft.client.client import Client as Client
     from graft.member.server.cluster import Cluster as Cluster
     from graft.member.server.cluster import Factory as Factory
@@ -74,6 +86,10 @@ sys.meta_path.append(AliasImporter())
 flow_runtime.run = lambda flow, params: sys.modules[__name__].run(flow, params)
 flow_runtime.validators = lambda flow: import_module("graft.app.flows.validated_params").validators_of(flow)
 flow_runtime.display = lambda flow: import_module("graft.app.flows.flow_objects").display_data(flow)
+flow_runtime.parameters = lambda function: import_module("graft.usercode.functions").parameters_of(function)
+flow_runtime.convert = lambda *args: import_module("graft.usercode.typed_arguments").convert_result(*args)
+flow_runtime.restore = lambda *args: import_module("graft.sdk.results").restore_sub_flow(*args)
+flow_runtime.template = lambda *args: import_module("graft.app.flows.templates").template_of(*args)
 
 _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat
@@ -91,14 +107,19 @@ _MODULES = {
     "Secret": "graft.usercode.secret",
     "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
+    **dict.fromkeys(("now", "random", "restart", "uuid4"), "graft.async_flows.api"),
+    **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
+    **dict.fromkeys(
+        ("CancelScope", "Nursery", "fail_after", "move_on_after", "open_nursery"), "graft.async_flows.scopes"
+    ),
     **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.exceptions"),
     **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.handles"),
     **dict.fromkeys(_RUN_API.split(), "graft.sdk.functions"),
     **dict.fromkeys(_FLOW_API.split(), "graft_dsl.python"),
 }
 
-# For `from graft import *`, which must not shadow the `run` or `start` of an existing program.
-__all__ = [name for name, module in _MODULES.items() if not module.startswith("graft.sdk")]
+# For `from graft import *`, which must not shadow the `run` or `random` of an existing program.
+__all__ = [name for name, module in _MODULES.items() if not module.startswith(("graft.sdk", "graft.async_flows"))]
 
 
 def __getattr__(name: str) -> Any:

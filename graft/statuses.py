@@ -10,10 +10,12 @@ from typing import Final, Literal
 
 import msgspec
 
-OutcomeStatus = Literal["succeeded", "failed", "skipped", "deferred", "cancelled", "timed_out", "lost"]
+OutcomeStatus = Literal["succeeded", "failed", "skipped", "deferred", "cancelled", "timed_out", "lost", "suspended"]
 """The outcome of an attempt. `skipped` and `deferred` are requested by the step itself, with the reason as the error's
-title. `lost` means that its process died or lost its lease, so its progress is unknown.
+title. `lost` means that its process died or lost its lease, so its progress is unknown. `suspended` is the outcome of an
+async flow's function that waits for its calls.
 """
+SUSPENDED: Final = "suspended"
 
 
 class StatusInfo(msgspec.Struct, frozen=True):
@@ -90,6 +92,9 @@ SIGNAL: Final = "signal: "  # followed by the signal name
 ANSWERS: Final = (APPROVAL, SIGNAL)
 PARTLY_UNDONE: Final = "partly_undone"  # a replaced map item was undone, and the undo step runs again
 NO_ANSWER: Final = "nobody answered in time"
+AWAITING: Final = "awaiting "  # followed by the source lines at which an async flow's function is suspended
+CANCELLED_BY_FLOW: Final = "cancelled by its flow"
+RESTARTED: Final = "restarted with an empty history"
 LOST_MEMBER: Final = "lost_member"
 NOT_READY: Final = "it cannot start yet: "  # followed by the reason from `can_start`
 NOT_SELECTED: Final = "not asked for"

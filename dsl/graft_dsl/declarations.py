@@ -190,6 +190,12 @@ class FlowDecl:
     lowering: Any = field(default=None, init=False)  # the state of `graft_dsl.lowering`
     _own_types: frozenset[str] | None = field(default=None, init=False)
 
+    @property
+    def host_sharing(self) -> Literal["private", "shared"]:
+        """The `hosts` of the flow's runs. An async flow waits without a host, so it should not need a private one."""
+        is_async = any(node.keys.get("async_flow") for node in self.root.nodes.values())
+        return self.hosts or ("shared" if is_async else "private")
+
     def blocks(self) -> list[BlockDecl]:
         """Return the root block and all group blocks, parents first."""
         blocks = [self.root]

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from attrs import evolve
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.placement import LOCAL_EXECUTORS
@@ -36,7 +37,7 @@ def build_plan(flows: list[FlowDecl]) -> Plan:
         doc=root.doc,
         labels=root.labels,
         hooks=tuple(_node(hook, numbers) for _, hook in sorted(root.hooks.items())),
-        hosts=root.hosts or "private",
+        hosts=root.host_sharing,
     )
 
 
@@ -79,6 +80,9 @@ def _param(param: ParamDecl) -> Any:
 
 
 def _node(node: NodeDecl, numbers: dict[int, int]) -> Node:
+    if node.keys.get("async_flow"):  # `[defaults]` are for its steps
+        action = evolve(KINDS[node.kind].build(node, numbers), isolation="thread", event_loop="auto", pickle=False)
+        return Node(node.name, action, retry=Retry(attempts=1), runs_on=_pairs(node.keys.get("runs_on", {})))
     fields: dict[str, Any] = {key: _node(attached, numbers) for key, attached in node.attached.items()}
     if node.of is None:
         fields["needs"] = tuple(node.needs)

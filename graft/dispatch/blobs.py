@@ -89,7 +89,7 @@ class Replication(Stage):
     def finish(self, attempt: Attempt, outcome: Outcome) -> Outcome | Wait:
         if outcome.lacks:
             return Wait(partial(self._fetch, attempt.assignment, outcome), STOP_SECONDS)
-        payloads = [data for data in (outcome.value, outcome.artifacts, outcome.state) if data]
+        payloads = [data for data in (outcome.value, outcome.artifacts, outcome.state, outcome.adds) if data]
         if not (hashes := {sha256 for data in payloads for sha256 in stored_hashes(data)}):
             return outcome
         size = sum(map(stored_bytes, payloads))

@@ -86,6 +86,7 @@ from graft.engine.commands import (
 )
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
+from graft.engine.journal import Journal
 from graft.engine.operations import answers, pause, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
@@ -323,7 +324,7 @@ class Engine:
         step = s.steps.get((run.no, command.scope, command.ordinal))
         if step is None or step.status in FINAL:
             return "the step has ended or not begun"
-        scopes.cancel_step(s, step, command.reason)
+        scopes.cancel_step(s, step, command.reason, is_manual=True)
         return None
 
     def _pause_run(self, command: PauseRun) -> str | None:
@@ -389,6 +390,7 @@ class Engine:
             self._fire([timer], is_wall)
             if not command.signal or run.status != "running":  # otherwise a later wait may take the signal
                 return answers.TOO_LATE
+        self._fire(answers.overdue_calls(s, command), True)
         return answers.accept(s, run, command)
 
     def _set_schedules(self, command: SetSchedules) -> str | None:
@@ -449,6 +451,9 @@ class Engine:
     def load_added(self, scope: Scope, graph: PlanGraph) -> None:
         """Load the plan that a step added for `scope`."""
         expansion.retain_plan(self.state, scope, graph)
+
+    def load_journal(self, scope: Scope, journal: Journal) -> None:
+        self.state.journals.setdefault(scope.run, {})[scope.no] = journal
 
     def load_removed(self, runs: Iterable[int]) -> None:
         """Load the numbers of removed runs that still have rows to sweep."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Final, Literal, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence, Set
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
@@ -11,12 +11,16 @@ from graft.engine.records import NONE, Binding, Member, Rules, Scope, Spread
 from graft.namespaces import qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
+from graft.plan.calls import is_async
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
 from graft.plan.placement import anchor_names
 from graft.plan.pools import CLUSTER_PREFIX, key_text
 from graft.plan.quantities import Amounts
 from graft.plan.undo_blocks import undo_block, undoable
+
+if TYPE_CHECKING:
+    from graft.engine.journal import Journal
 
 NEED: Final = 0  # counts towards the join rule
 AFTER: Final = 1  # only orders
@@ -80,25 +84,33 @@ class BlockGraph:
     """
 
     block: Block
-    nodes: tuple[Node, ...]
-    lines: tuple[QueueLine, ...]
+    nodes: Sequence[Node]
+    lines: Sequence[QueueLine]
     path: tuple[str, ...]
     body: tuple[int, ...]
     finals: tuple[int, ...]
     ordinals: dict[str, int]
-    successors: tuple[tuple[tuple[int, int], ...], ...]
-    need_sources: tuple[tuple[int, ...], ...]
-    needs: tuple[int, ...]
-    afters: tuple[int, ...]
-    catches: tuple[int, ...]
-    raced: frozenset[int]
+    successors: Sequence[tuple[tuple[int, int], ...]]
+    need_sources: Sequence[tuple[int, ...]]
+    needs: Sequence[int]
+    afters: Sequence[int]
+    catches: Sequence[int]
+    raced: Set[int]
     sources: tuple[int, ...]
     final_sources: tuple[int, ...]
     role: Role = "body"
     undo: int | None = None  # the block that undoes this one
-    undoable: frozenset[int] = frozenset()  # the nodes that have something to undo
-    origins: tuple[int, ...] = ()  # in an undo block: the ordinal that each node undoes
+    undoable: Set[int] = frozenset()  # the nodes that have something to undo
+    origins: Sequence[int] = ()  # in an undo block: the ordinal that each node undoes
     checks: Mapping[int, int] = field(factory=dict, hash=False)  # node -> the block of its `check`
+    is_async: bool = False  # it is an async flow, or undoes one
+    journal: Journal | None = field(default=None, eq=False, repr=False)  # the calls that extend such a block in a scope
+    declared: BlockGraph | None = field(default=None, eq=False, repr=False)  # the graph that they extend
+
+    @property
+    def static(self) -> BlockGraph:
+        """The graph without any calls."""
+        return self.declared or self
 
     def origin(self, kind: str, ordinal: int) -> int:
         """Return the ordinal of the step that undo step `ordinal` compensates, in a scope of `kind`."""
@@ -135,7 +147,8 @@ def plan_graph(plan: Plan, hash: str) -> PlanGraph:
             undo, body = undo_block(plan.blocks[number], nodes), blocks[number].body
             origins = tuple(body[i] for i in undo.origins)
             blocks[number] = evolve(blocks[number], undo=len(blocks), undoable=frozenset(body[i] for i in nodes))
-            blocks.append(evolve(_block_graph(undo.block, paths[number]), role="undo", origins=origins))
+            derived = _block_graph(undo.block, paths[number])
+            blocks.append(evolve(derived, role="undo", origins=origins, is_async=blocks[number].is_async))
     for number in range(len(blocks)):
         checks = {i: node.check for i, node in enumerate(blocks[number].nodes) if node.check is not None}
         if checks:
@@ -234,6 +247,7 @@ def _block_graph(block: Block, path: tuple[str, ...]) -> BlockGraph:
         raced=_raced(nodes, need_sources, successors),
         sources=tuple(i for i in free if i not in last),
         final_sources=tuple(i for i in free if i in last),
+        is_async=is_async(block),
     )
 
 

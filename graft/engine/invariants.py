@@ -270,6 +270,8 @@ def no_run_is_stuck(s: State) -> None:
     for run in s.live_runs():
         can_progress = run.status == "queued" or any(scope.status == "concluding" for scope in s.scopes_of_run(run.no))
         for step in s.steps_of_run(run.no):
+            if step.is_suspended:
+                continue
             if step.status in ("ready", "queued", "waiting", "backing_off", "uncertain") or step.member:
                 can_progress = True
             if (step.status == "backing_off" or step.due) and not run.paused:
@@ -339,8 +341,18 @@ def runs_use_their_latest_plan(s: State) -> None:
         assert root.plan == len(run.previous_plans), f"{root} uses an old plan of {run}"
     for step in _live(s):
         scope = s.scopes[step.run, step.scope]
-        if scope.node == NONE and step.ordinal != UNDO:
+        if scope.node == NONE and step.ordinal != UNDO and s.template_of(step) is None:
             assert s.node_of(step).name in s.graph_of(scope).ordinals, f"{step} belongs to a removed node"
+
+
+def journals_match_histories(s: State) -> None:
+    """Check that each journal matches its scope's record, and that no suspended function has events to see."""
+    for scope in s.scopes.values():
+        if (history := scope.history) is not None:
+            journal = s.journal_of(scope)
+            assert (len(journal.entries), journal.end) == (history.length, history.end), f"the journal of {scope}"
+            is_suspended = any(step.is_suspended for step in s.live_children(scope))
+            assert not is_suspended or history.seen == journal.events, f"the function of {scope} has missed an event"
 
 
 INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
@@ -367,4 +379,5 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     undoing_comes_last,
     timers_match_statuses,
     runs_use_their_latest_plan,
+    journals_match_histories,
 )

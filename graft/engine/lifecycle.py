@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 # Status -> transition -> new status. `reopen` is a manual retry, `doubt` means that a `once` step may have had its
-# effect, and `admit` that the step acquired its concurrency key.
+# effect, and `admit` that the step acquired its concurrency key. `suspend` and `restart` apply to async flows.
 STEP: Final[dict[str, dict[str, str]]] = {
     "pending": {
         "join": "ready",
@@ -45,6 +45,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
         "back_off": "backing_off",
         "lose": "queued",
         "park": "waiting",
+        "suspend": "waiting",
         "stop": "cancelling",
         "cancel": "cancelled",
         "doubt": "uncertain",
@@ -81,7 +82,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
         "time_out": "timed_out",
         "doubt": "uncertain",
     },
-    "succeeded": {"reopen": "running"},
+    "succeeded": {"reopen": "running", "restart": "ready"},
     "failed": {"reopen": "running"},
     "skipped": {},
     "cancelled": {"reopen": "running"},
@@ -93,6 +94,7 @@ SCOPE: Final[dict[str, dict[str, str]]] = {
     "running": {
         "stop": "cancelling",
         "conclude": "concluding",
+        "restart": "running",
         "undo": "undoing",
         "finalise": "finalising",
         "end": "ended",
@@ -105,7 +107,7 @@ SCOPE: Final[dict[str, dict[str, str]]] = {
         "end": "ended",
     },
     "cancelling": {"undo": "undoing", "finalise": "finalising", "end": "ended"},
-    "undoing": {"finalise": "finalising", "end": "ended"},
+    "undoing": {"restart": "running", "finalise": "finalising", "end": "ended"},
     "finalising": {"end": "ended"},
     "ended": {"reopen": "running"},
 }

@@ -49,6 +49,10 @@ class Want(msgspec.Struct, frozen=True):
 def required_loads(s: State, command: Command) -> list[Want]:
     """Return the loads for `command`, in order. They depend on what is in memory, so they are not declared on it."""
     loads: list[Want] = []
+    if isinstance(command, AttemptSettled) and command.adds is not None:
+        scope = s.scopes.get((command.run, command.scope))
+        if scope is not None and scope.history is not None and scope.history.swept < scope.history.first:
+            return [Want("run", command.run)]
     is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
     if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
         return loads  # the common case

@@ -22,7 +22,7 @@ from msgspec.structs import astuple
 
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
-from graft.statuses import ANSWERS
+from graft.statuses import ANSWERS, AWAITING
 
 VERSION: Final = 1  # of the encoding
 
@@ -40,6 +40,11 @@ ANSWER: Final = 5  # an answer to a wait, by the digest of its id: see `answer_k
 QUESTION: Final = 6  # prompt of an approval step
 UNDO_INPUTS: Final = 7  # of the run (scope 0, ordinal NONE): see `graft.engine.driver.state.undo_inputs`
 LOG_CHUNK: Final = 8  # record of archived step logs (scope NONE), by the low bits of its log index
+CALL: Final = 9  # a call of an async flow (`graft.engine.journal`)
+ENTRY: Final = 10  # an entry of a scope's journal, by its index
+TEMPLATE: Final = 11  # the template of calls, by its digest: see `template_key`
+ARGUMENTS: Final = 12  # arguments of a call; under ordinal NONE: the params of the scope's latest restart
+RAISED: Final = 13  # the exception with which a call or an async flow's function failed
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
 ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
@@ -299,6 +304,36 @@ def close_pause(pauses: tuple[tuple[int, int], ...], clock: int) -> tuple[tuple[
     return (*pauses[:-1], (start, max(clock, start)))
 
 
+class Receipt(NamedTuple):
+    """A signal that ended a call, and that the function has not seen yet. The last fields are a `BufferedAnswer`."""
+
+    position: int
+    ordinal: int
+    to: str
+    number: int
+    digest: int
+    why: str
+
+
+class History(NamedTuple):
+    """The progress of an async flow (`graft.engine.calls`). For `seen`, `consumed` and others, see `Activation`."""
+
+    first: int  # the ordinal of its first call since the last restart
+    end: int  # the ordinal of its next call
+    swept: int  # the steps from this ordinal up to `first` have yet to be deleted
+    length: int = 0  # of its journal
+    epoch: int = 0
+    restarts: int = 0
+    seen: int = 0
+    consumed: int = 0
+    seed: int = 0
+    failed_at: int = 0
+    is_rewound: bool = False  # see `JournalPage`
+    has_removed: bool = False  # a retry has removed calls that the function may make again
+    has_overrides: bool = False  # a restart has stored params
+    receipts: tuple[Receipt, ...] = ()
+
+
 class Scope(Record):
     """A durable nursery.
 
@@ -345,6 +380,12 @@ class Scope(Record):
     plain: int = 0  # count of `Step.is_plain` items; too low if the map predates rules 7
     spread_counts: tuple[tuple[str, str, str, int], ...] = ()  # steps by `Spread.name`, `Spread.over` and domain
     added_keys: bytes = b""  # digests of the idempotency keys of the nodes added within it; see `additions.claim_keys`
+    history: History | None = None  # set if it runs an async flow
+    template: int = 0  # if a call opened it: the digest of the template that defines `block`, as its own `source`
+
+    def is_call(self, ordinal: int) -> bool:
+        """Return whether an ordinal is that of a step that the scope's async flow has called."""
+        return self.history is not None and self.history.swept <= ordinal < UNDO
 
     def key(self) -> bytes:
         return scope_key(self.run, self.no)
@@ -413,6 +454,7 @@ class Step(Record):
     output_bytes: RegionBytes = None
     affinity: Binding | None = None  # its rules, as resolved when it was last queued
     key_digest: int = 0  # see `AttemptSettled`
+    is_resumed: bool = False  # of an async flow's function: its events show it as running across suspensions
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -430,7 +472,12 @@ class Step(Record):
     @property
     def needs_user(self) -> bool:
         """True if only a user, or the running check of an uncertain step, can end the wait."""
-        return self.status == "uncertain" or (self.status == "waiting" and not self.is_timed)
+        return self.status == "uncertain" or (self.status == "waiting" and not (self.is_timed or self.is_suspended))
+
+    @property
+    def is_suspended(self) -> bool:
+        """True if the step is the function of an async flow, and waits for its calls."""
+        return self.status == "waiting" and self.reason.startswith(AWAITING)
 
     @property
     def awaits_answer(self) -> bool:
@@ -759,6 +806,10 @@ def id_key(run_id: str) -> bytes:
 def answer_key(run: int, number: int) -> bytes:
     """Return the key of an answer's payload in `values` and of its deduplication marker in `keys`."""
     return value_key(run, number >> 32, number & NONE, ANSWER)
+
+
+def template_key(run: int, digest: int) -> bytes:
+    return value_key(run, digest >> 32, digest & NONE, TEMPLATE)
 
 
 def anomaly_key(run: int, anomaly_id: int) -> bytes:

@@ -61,7 +61,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from graft.engine import errors, expansion, items, loops, steps, suspects, uncertainty, undo
+from graft.engine import calls, errors, expansion, items, loops, steps, suspects, uncertainty, undo
 from graft.engine.additions import DUPLICATE, claim_keys
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
@@ -87,10 +87,12 @@ from graft.engine.scheduler import concurrency, fairness, ranking
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
+from graft.plan.calls import is_function
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
 from graft.statuses import (
     BAD,
+    CANCELLED_BY_FLOW,
     CAUGHT,
     FINAL,
     FINALLY_FAILED,
@@ -186,6 +188,8 @@ def _fill(s: State, scope: Scope) -> None:
 
 def _start_body(s: State, scope: Scope, timeout_ms: int | None) -> None:
     graph = s.graph_of(scope)
+    if graph.is_async and scope.of == NONE:
+        calls.begin(s, scope)
     scope.remaining = len(graph.body)
     if timeout_ms is not None:
         scope.deadline = s.time_of(scope.run) + timeout_ms
@@ -257,6 +261,9 @@ def _child_finished(s: State, step: Step) -> None:
     if scope.status == "undoing":
         close_if_done(s, scope)
         return
+    if scope.history is not None and _call_or_function_finished(s, scope, step):
+        close_if_done(s, scope)
+        return
     scope.remaining -= 1
     items.count_plain(s, scope, step, 1)
     if step.output_bytes:
@@ -270,6 +277,18 @@ def _child_finished(s: State, step: Step) -> None:
     else:
         _node_finished(s, scope, step)
     close_if_done(s, scope)
+
+
+def _call_or_function_finished(s: State, scope: Scope, step: Step) -> bool:
+    """Handle the end of a step of an async flow. Return True for a call, which does not count as one of its nodes."""
+    if scope.is_call(step.ordinal):
+        calls.call_finished(s, scope, step)
+        return True
+    if is_function(s.node_of(step)):
+        s.agenda.extend((steps.CANCEL, (call, step.reason or CANCELLED_BY_FLOW)) for call in s.live_children(scope))
+        if step.status == "cancelled" and scope.status == "running":
+            fail(s, scope, "cancelled", step.reason)
+    return False
 
 
 def _item_finished(s: State, scope: Scope, step: Step) -> None:
@@ -432,8 +451,15 @@ def _is_live(s: State, scope: Scope, ordinal: int) -> bool:
 # Failing and cancelling
 
 
-def cancel_step(s: State, step: Step, reason: str, ending: str = "cancelled") -> None:
-    """Cancel a step, through the scope it opened if it has one."""
+def cancel_step(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_manual: bool = False) -> None:
+    """Cancel a step, through the scope it opened if it has one.
+
+    Unless a user cancels it, an uncertain step waits for its verdict if an async flow could continue past it.
+    """
+    if step.status == "uncertain" and not (step.job or is_manual) and s.may_continue(step):
+        s.edit(step)
+        step.ending = step.ending or ending
+        return
     is_open = s.is_open(step)
     steps.cancel(s, step, reason, ending, is_open=is_open)
     if is_open:
@@ -449,12 +475,20 @@ def fail(s: State, scope: Scope, outcome: str, reason: str) -> None:
     They therefore count as consequences, and start no successors.
     """
     assert outcome in ENDING, f"a scope cannot end as {outcome}"
+    if scope.status == "undoing" and calls.is_restarting(s, scope):
+        s.edit(scope)
+        scope.outcome, scope.reason = outcome, reason  # the history that has ended is complete, and no other starts
     if scope.status not in ("running", "concluding"):
         return
     s.move_scope(scope, "stop")
     scope.outcome, scope.reason = outcome, reason
     if scope.parent_scope == NONE:
         s.move_run(s.run_of(scope), "stop", reason)
+    if scope.history is not None:
+        calls.release_uncertain(s, scope)
+        if calls.request_stop(s, scope):
+            _limit_finally(s, scope)
+            return
     for step in s.live_children(scope):
         cancel_step(s, step, reason)
     close_if_done(s, scope)
@@ -464,7 +498,7 @@ def time_out(s: State, scope: Scope) -> None:
     """Handle an expired scope deadline. During `finally`, time out the remaining steps."""
     s.edit(scope)
     scope.deadline = 0
-    if scope.status == "finalising":
+    if scope.status == "finalising" or (scope.status == "cancelling" and scope.history is not None):
         for step in s.live_children(scope):
             cancel_step(s, step, FINALLY_TIMEOUT, "timed_out")
     elif scope.status != "cancelling" or s.meta.rules < 3:
@@ -489,7 +523,7 @@ def close_if_done(s: State, scope: Scope) -> None:
             return
         s.edit(scope)
         scope.outcome = scope.outcome or "succeeded"
-        if scope.outcome == "succeeded" and _has_conclusion(s, scope):
+        if scope.outcome == "succeeded" and _has_conclusion(s, scope) and not calls.is_restarting(s, scope):
             s.move_scope(scope, "conclude")
             s.effects.append(decide_outputs(s, scope))
         else:
@@ -543,12 +577,15 @@ def _store_outputs(s: State, scope: Scope, decision: Decision) -> None:
 
 
 def _undo_or_finalise(s: State, scope: Scope) -> None:
-    if not undo.start(s, scope):
+    if not undo.start(s, scope, is_restart=calls.is_restarting(s, scope)):
         _finalise(s, scope)
 
 
 def _finalise(s: State, scope: Scope) -> None:
     assert not scope.open, f"{scope} reached `finally` with live steps"
+    if calls.is_restarting(s, scope):
+        calls.restart(s, scope)
+        return
     graph = s.graph_of(scope) if scope.kind == "body" else None
     if graph is None or not graph.block.finals:
         _end(s, scope)
@@ -686,5 +723,6 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.WAIT: answers.start_wait,
     steps.EXPAND: expansion.start_added,
     steps.EXPAND_AGAIN: expansion.restart_added,
+    steps.ACTIVATED: calls.settle,
     steps.CANCEL: lambda s, item: cancel_step(s, *item),
 }

@@ -19,6 +19,7 @@ from msgspec.structs import astuple
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, level_in
+from graft.engine.journal import Journal, NamedCall
 from graft.engine.lifecycle import RUN, SCOPE, STEP
 from graft.engine.records import (
     BY_TABLE,
@@ -69,6 +70,7 @@ _pack = msgspec.msgpack.Encoder().encode
 # Statuses that appear in the history only if they outlast the command or have a reason.
 TRANSIENT: Final = frozenset({"pending", "ready", "queued"})
 
+ROUTINE: Final = frozenset({"suspend", "queue", "start"})  # see `Step.is_resumed`
 HASH_KEY: Final = b"hash"  # in the `meta` table: the state hash, so that opening a store does not read every record
 MASK: Final = (1 << 64) - 1
 MIN_REFILL_WAIT_MS: Final = 10  # shortest wait for tokens, so that high rates start steps in batches
@@ -137,6 +139,7 @@ class State:
         self.members: dict[str, Member] = {}
         self.plans: dict[str, PlanGraph] = {}  # plans of live runs, plus a cache
         self.added: dict[int, dict[int, PlanGraph]] = {}  # by run and scope: plans that steps have added
+        self.journals: dict[int, dict[int, Journal]] = {}  # by run and scope: those of async flows
         self.known_ids: dict[bytes, int] = {}  # cached rows of the `keys` table
         self.removed: set[int] = set()  # removed runs with rows to sweep
         self._named: dict[type[NamedRecord], dict[str, Any]] = {}
@@ -181,6 +184,8 @@ class State:
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
         self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
         self._journal: list[tuple[Record, tuple[Any, ...] | None]] = []
+        self._journals_before: dict[ScopeKey, Callable[[], Journal] | None] = {}  # each rebuilds one for a rollback
+        self._calls_before: list[tuple[Journal, int, NamedCall]] = []
         self._events: dict[int, list[HistoryEvent]] = {}
         self._latest: dict[StepKey, int] = {}
         self._ids_before: list[tuple[bytes, int | None]] = []  # `known_ids` as they were before this section
@@ -270,7 +275,58 @@ class State:
         return self.plans[run.plan_at(scope.plan) if run.previous_plans else run.plan]
 
     def graph_of(self, scope: Scope) -> BlockGraph:
-        return self.plan_in(scope).blocks[scope.block]
+        graph = self.plan_in(scope).blocks[scope.block]
+        return self._with_calls(scope, graph) if graph.is_async else graph
+
+    def _with_calls(self, scope: Scope, static: BlockGraph) -> BlockGraph:
+        if scope.of != NONE:
+            return self.journals[scope.run][scope.of].undo_graph(static)
+        return static if scope.history is None else self.journals[scope.run][scope.no].graph(static)
+
+    def template_of(self, step: Step) -> tuple[int, PlanGraph] | None:
+        """Return the digest and the plan that define a step, if it is a call or the undo of one."""
+        scope = self.scopes[step.run, step.scope]
+        if not (scope.is_call(step.ordinal) or (scope.of != NONE and scope.of in self.journals.get(scope.run, ()))):
+            return None
+        journal = self.journals[scope.run][scope.no if scope.of == NONE else scope.of]
+        return (
+            None
+            if step.ordinal == UNDO
+            else (journal.calls[step.ordinal].call.template, journal.template(step.ordinal))
+        )
+
+    def journal_of(self, scope: Scope) -> Journal:
+        return self.journals[scope.run][scope.no]
+
+    def edit_journal(self, scope: Scope) -> Journal:
+        """Return a scope's journal for appending to it."""
+        journal, key = self.journal_of(scope), (scope.run, scope.no)
+        if key not in self._journals_before:
+            length, end = len(journal.entries), journal.end
+            self._journals_before[key] = lambda: journal.copy(journal.entries[:length], end)
+        return journal
+
+    def set_journal(self, scope: Scope, journal: Journal) -> None:
+        if scope.no in (journals := self.journals.setdefault(scope.run, {})):
+            self.edit_journal(scope)
+        self._journals_before.setdefault((scope.run, scope.no), None)
+        journals[scope.no] = journal
+
+    def replace_call(self, scope: Scope, ordinal: int, call: NamedCall) -> None:
+        """Add a call to a scope's journal, or replace one that a retry removed."""
+        journal = self.edit_journal(scope)
+        if ordinal in journal.calls:
+            self._calls_before.append((journal, ordinal, journal.calls[ordinal]))
+        journal.add_call(ordinal, call)
+
+    def may_continue(self, step: Step) -> bool:
+        """Return whether an async flow around a step could carry on after that has failed or was cancelled."""
+        scope = self.scope_of(step)
+        while scope.history is None or scope.status != "running":
+            if scope.parent_scope == NONE or scope.of != NONE:
+                return False
+            scope = self.scopes[scope.run, scope.parent_scope]
+        return True
 
     def node_number(self, step: Step) -> int:
         """Return the index of a step's node in its block, or UNDO."""
@@ -283,8 +339,7 @@ class State:
         if step.ordinal == UNDO:
             return UNDOING
         scope = self.scopes[step.run, step.scope]
-        nodes = self.plan_in(scope).blocks[scope.block].nodes
-        return nodes[step.ordinal if scope.node == NONE else scope.node]
+        return self.graph_of(scope).nodes[step.ordinal if scope.node == NONE else scope.node]
 
     def name_of(self, step: Step) -> str:
         """Return the qualified name of a step's node: `FLOW/GROUP/NODE`."""
@@ -297,8 +352,7 @@ class State:
 
     def line_of(self, step: Step) -> QueueLine:
         scope = self.scopes[step.run, step.scope]
-        lines = self.plan_in(scope).blocks[scope.block].lines
-        line = lines[step.ordinal if scope.node == NONE else scope.node]
+        line = self.graph_of(scope).lines[step.ordinal if scope.node == NONE else scope.node]
         line = with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
         return line if step.affinity is None else line.bound_to(step.affinity)
 
@@ -324,7 +378,8 @@ class State:
             self.blocked.discard((step.run, step.scope, step.ordinal))
         step.status = target
         step.reason = reason
-        self.record_event(step.run, step.scope, step.ordinal, target, reason, step.attempt)
+        if not (step.is_resumed and move in ROUTINE):
+            self.record_event(step.run, step.scope, step.ordinal, target, reason, step.attempt)
 
     def move_scope(self, scope: Scope, move: str) -> None:
         target = SCOPE[scope.status].get(move)
@@ -454,6 +509,8 @@ class State:
         assert not self.agenda, "the previous section left work on the agenda"
         self.epoch += 1
         self._journal.clear()
+        self._journals_before.clear()
+        self._calls_before.clear()
         self._events.clear()
         self._latest.clear()
         self._ids_before.clear()
@@ -487,6 +544,7 @@ class State:
                 setattr(record, name, value)
             if record is not self.meta:
                 self._index_record(record)
+        self._roll_back_journals()
         for key, previous in reversed(self._ids_before):
             self.known_ids.pop(key)
             if previous is not None:
@@ -497,6 +555,15 @@ class State:
         self.reindex()
         if not self.queue.is_empty():
             self._dispatch_within(AFTER_FAILURE_MS)  # pools may have refilled since the last dispatch
+
+    def _roll_back_journals(self) -> None:
+        for journal, ordinal, call in reversed(self._calls_before):
+            journal.add_call(ordinal, call)
+        for (run, no), rebuild in self._journals_before.items():
+            if rebuild is None:
+                del self.journals[run][no]
+            else:
+                self.journals[run][no] = rebuild()
 
     # Eviction
 
@@ -520,6 +587,7 @@ class State:
     def evict_run(self, no: int) -> None:
         run = self.runs.pop(no, None)
         self.added.pop(no, None)
+        self.journals.pop(no, None)
         self.listeners.forget(no)
         assert run is None or run.status in FINAL, f"{run} was evicted while live"
         for key in self.keys_of_run.pop(no, ()):
@@ -695,7 +763,7 @@ class State:
     @staticmethod
     def is_parked(step: Step) -> bool:
         """Return whether a step has exhausted its retries and waits for a user."""
-        return step.status == "waiting" and not (step.is_timed or step.awaits_answer or State.is_stranded(step))
+        return step.status == "waiting" and step.needs_user and not (step.awaits_answer or State.is_stranded(step))
 
     @staticmethod
     def is_stranded(step: Step) -> bool:

@@ -77,15 +77,29 @@ from graft.engine.graph import (
     needs_decision,
 )
 from graft.engine.lifecycle import ENDING
-from graft.engine.records import ARTIFACTS, HOUR_MS, MILLIONTHS, NONE, OUT, Member, Meter, Scope, Step, value_key
+from graft.engine.records import (
+    ARTIFACTS,
+    HOUR_MS,
+    MILLIONTHS,
+    NONE,
+    OUT,
+    RAISED,
+    Member,
+    Meter,
+    Scope,
+    Step,
+    value_key,
+)
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
 from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
+from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
+    BAD,
     CACHED,
     EARLIER_GENERATION,
     FINAL,
@@ -111,6 +125,7 @@ CANCEL: Final = "cancel"  # cancel a step
 WAIT: Final = "wait"  # wait for an approval or a signal
 EXPAND: Final = "expand"  # run added nodes
 EXPAND_AGAIN: Final = "expand_again"  # rerun previously added nodes
+ACTIVATED: Final = "activated"  # record an activation of an async flow
 
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
@@ -119,6 +134,7 @@ GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
 TIMEOUT_TITLE: Final = "total_timeout was over"
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
+INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was running")
 
 
 def key_of(step: Step) -> StepKey:
@@ -219,19 +235,22 @@ def _start_total_timeout(s: State, step: Step, node: Node) -> None:
         s.set_timer(step.deadline, *key_of(step))
 
 
-def open_scope(s: State, step: Step, block: int) -> Scope:
-    """Create the empty child scope in which `step` runs `block`."""
+def open_scope(s: State, step: Step, block: int, like: Scope | None = None) -> Scope:
+    """Create the empty child scope in which `step` runs `block`, of its own plan or of the plan of the scope `like`."""
     run = s.run_of(step)
     s.edit(run)
     scope = Scope(run=step.run, no=run.next_scope, block=block, parent_scope=step.scope, parent_ordinal=step.ordinal)
-    parent = s.scope_of(step)
+    parent = like or s.scope_of(step)
     scope.source, scope.plan = parent.source, parent.plan
     if (previous := s.scopes.get((step.run, step.child))) is not None:  # retain the effects of earlier generations
         scope.no, scope.retained_bound = previous.no, previous.retained_bound
-        scope.spread_counts = previous.spread_counts
+        scope.spread_counts, scope.history = previous.spread_counts, previous.history
         s.delete(previous)
     else:
         run.next_scope += 1
+    if like is None and (template := s.template_of(step)) is not None:
+        scope.source, scope.template = scope.no, template[0]
+        s.added.setdefault(scope.run, {})[scope.no] = template[1]
     s.edit(step)
     step.child = scope.no
     s.add(scope)
@@ -297,6 +316,13 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
             s.agenda.append((OPEN, (step, decision)))
         case kind:
             raise AssertionError(f"unknown decision {kind!r}")
+
+
+def start_timer(s: State, step: Step, milliseconds: int) -> None:
+    """Start a pending sleep whose duration is known without a decision."""
+    s.move(step, "join")
+    step.started_wall = s.meta.clock
+    _sleep(s, step, s.meta.wall + milliseconds)
 
 
 def _sleep(s: State, step: Step, until: int) -> None:
@@ -416,6 +442,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     ran_on = step.member
     release(s, step)
     _store_artifacts(s, step, command.artifacts)
+    if s.scope_of(step).history is not None and _settle_in_async_flow(s, step, command):
+        return None
     graph = decode_added(s, step, command)
     if (
         command.status == "succeeded"
@@ -441,6 +469,21 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     return None
 
 
+def _settle_in_async_flow(s: State, step: Step, command: AttemptSettled) -> bool:
+    """Store any exception. Return True for an activation that `graft.engine.calls` is going to handle."""
+    if command.status in BAD:
+        s.write("values", value_key(*key_of(step), RAISED), command.value)
+    if not is_function(s.node_of(step)):
+        return False
+    if step.status == "cancelling":
+        _settle_unsuccessful(s, step, replace(command, status="cancelled"), restarts=False)
+    elif command.adds is not None or command.status in BAD:
+        s.agenda.append((ACTIVATED, (step, command)))
+    else:
+        return False
+    return True
+
+
 def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, restarts: bool) -> None:
     """Handle any outcome other than success.
 
@@ -451,7 +494,10 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
-    if step.status == "cancelling" and not restarts:
+    if step.status == "cancelling" and not restarts and is_uncertain and node.effect == "once" and s.may_continue(step):
+        step.ending = step.ending or "cancelled"
+        _mark_uncertain(s, step, command.error or INTERRUPTED)
+    elif step.status == "cancelling" and not restarts:
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
     elif command.status == PARTLY_UNDONE:
         step.attempt, step.lost, step.error = 0, 0, None  # each item has its own retry budget
@@ -545,7 +591,7 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
     limit = 10 if retry is None else retry.max_lost
     if step.lost > limit:
         step.error, detail = _park_reason(s, step, error)
-        _park(s, step, f"{GAVE_UP}: {detail}")
+        park(s, step, f"{GAVE_UP}: {detail}")
         return
     if step.status == "uncertain":
         _start_total_timeout(s, step, s.node_of(step))
@@ -564,7 +610,7 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
     return LOST, f"it lost its member {step.lost} times"
 
 
-def _park(s: State, step: Step, reason: str) -> None:
+def park(s: State, step: Step, reason: str) -> None:
     """Park a step until a user intervenes, without a deadline."""
     s.move(step, "park", reason)
     if s.meta.rules >= 6:
@@ -594,7 +640,7 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
         s.set_timer(step.due, *key_of(step))
     elif may_park(retry, error):
         step.error = error
-        _park(s, step, f"{GAVE_UP} after {step.attempt} attempts: {error.type}")
+        park(s, step, f"{GAVE_UP} after {step.attempt} attempts: {error.type}")
     else:
         status = "timed_out" if command.status == "timed_out" else "failed"
         finish(s, step, status, f"{error.type}: {error.title}"[:200], error=error)

@@ -23,12 +23,14 @@ from graft.engine.commands import ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, Member, Scope, Step, digest
 from graft.engine.state import State
+from graft.plan.calls import is_function
 from graft.statuses import CHECK_INCONCLUSIVE, CHECK_VERDICT_PREFIX, MAY_STILL_RUN, ORPHAN_STOPPED, RESOLVED
 
 NO: Final = digest(b"false")  # the result of a negative check
 UNKNOWN: Final = digest(b"null")  # the result of an inconclusive check
 NOT_FOUND: Final = ("http.404", "http.410")
 CHECK_IN_PROGRESS: Final = "the check of the step is under way: it may know whether the step happened"
+IS_FUNCTION: Final = "the function of an async flow cannot be resolved: retry, upgrade or cancel its run"
 NOT_UNCERTAIN: Final = "the step is neither in doubt nor parked"
 
 
@@ -89,15 +91,18 @@ def resolve(s: State, command: ResolveStep) -> str | None:
         return NOT_UNCERTAIN
     if s.is_open(step):
         return CHECK_IN_PROGRESS
+    if is_function(s.node_of(step)):
+        return IS_FUNCTION
     reason = command.note or RESOLVED
     s.edit(step)
     step.child = NONE  # discard the check's result
     step.orphan, step.cleared = 0, s.meta.failovers
-    ending = _abandon_job(s, step, reason) if step.job else ""
+    ending = _abandon_job(s, step, reason) if step.job else _take_ending(s, step)
     if command.had_effect:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
         steps.finish(s, step, "succeeded", reason, value=value)
     elif ending not in ("", steps.RESTART):
+        step.may_have_effect &= not s.may_continue(step)
         steps.finish(s, step, ending, reason)
     elif step.attempt or _is_held_undo(step):
         step.may_have_effect = False
@@ -105,6 +110,14 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     else:
         _rerun(s, step, reason)
     return None
+
+
+def _take_ending(s: State, step: Step) -> str:
+    """Return and clear the status with which a step ends if it had no effect, because an async flow has cancelled it."""
+    if not s.may_continue(step):
+        return ""
+    ending, step.ending = step.ending, ""
+    return ending
 
 
 def _abandon_job(s: State, step: Step, reason: str) -> str:
@@ -121,6 +134,9 @@ def _rerun(s: State, step: Step, reason: str) -> None:
     """Rerun a step that had no effect. If it ran only in an earlier generation, evaluate its expressions first."""
     s.edit(step)
     step.may_have_effect, step.orphan = False, 0
+    if ending := _take_ending(s, step):
+        steps.finish(s, step, ending, reason)
+        return
     step.cleared = s.meta.failovers
     if step.error == suspects.MAY_HAVE_RUN:
         step.error = None

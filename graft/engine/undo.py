@@ -13,10 +13,11 @@ from graft.engine import steps, uncertainty
 from graft.engine.graph import is_task
 from graft.engine.records import NONE, OUT, UNDO, UNDO_INPUTS, Scope, Step, value_key
 from graft.engine.state import State
+from graft.plan.calls import is_function
 from graft.statuses import FINALLY_FAILED, NOTHING_TO_UNDO, REUSED
 
 
-def start(s: State, scope: Scope) -> bool:
+def start(s: State, scope: Scope, *, is_restart: bool = False) -> bool:
     """Start compensating a scope whose steps have finished. Return False if there is nothing to undo."""
     assert not scope.open, f"cannot undo {scope} while it has live steps"
     graph = s.graph_of(scope)
@@ -27,7 +28,8 @@ def start(s: State, scope: Scope) -> bool:
         end(s, scope)
         return False
     s.move_scope(scope, "undo")
-    scope.deadline = 0  # compensation has no deadline
+    if not is_restart:
+        scope.deadline = 0  # compensation has no deadline
     step = steps.create(s, scope, UNDO)
     step.started_wall = s.meta.clock
     s.move(step, "join")
@@ -77,7 +79,7 @@ def _needs_undo(s: State, scope: Scope, step: Step, *, is_own: bool) -> bool:
         if inner is None or inner.undone:  # an undone scope may have been evicted
             return False
         return s.graph_of(inner).undo is not None  # an added plan may have nothing to undo
-    if s.node_of(step).expands:
+    if s.node_of(step).expands or is_function(s.node_of(step)):
         return False  # it has added nothing, and has no undo itself
     return has_effect(step)
 
@@ -120,8 +122,8 @@ def _open(s: State, step: Step, undone: Scope) -> None:
     block = s.graph_of(undone).undo
     assert block is not None, f"{undone} has nothing to undo"
     s.move(step, "open")
-    scope = steps.open_scope(s, step, block)
-    scope.of, scope.source, scope.plan = undone.no, undone.source, undone.plan
+    scope = steps.open_scope(s, step, block, like=undone)
+    scope.of = undone.no
     if undone.node != NONE:
         scope.kind, scope.node = "map", s.graph_of(scope).origins.index(undone.node)
         todo = _ordinals_to_undo(s, undone, is_own=step.ordinal == UNDO)

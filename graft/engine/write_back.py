@@ -47,6 +47,10 @@ def drain(s: State) -> list[Change]:
             if record.hash or record in s.previewed:
                 changes.append((record.table, record.key(), None))
             new_hash = 0
+            if type(record) is Scope and (record.run, record.no) not in s.scopes:
+                s.journals.get(record.run, {}).pop(record.no, None)
+                if record.template:
+                    s.added.get(record.run, {}).pop(record.no, None)
         else:
             change = record.table, record.key(), encode_record(record)
             changes.append(change)
@@ -90,6 +94,8 @@ def _all_edges_resolved(s: State, scope: Scope, step: Step) -> bool:
     """Return whether a finished step will never be looked up again."""
     if scope.node != NONE or step.ordinal == UNDO:
         return True
+    if scope.history is not None:
+        return scope.is_call(step.ordinal)
     graph, i = s.graph_of(scope), step.ordinal
     if (anchors := s.plan_in(scope).anchors) and graph.nodes[i].name in anchors:
         return False
@@ -102,12 +108,15 @@ def _evict_scope(s: State, scope: Scope) -> None:
     if scope.status != "ended" or scope.no == 0 or scope.retained_bound or s.may_be_undone(scope):
         return
     if scope.node == NONE and scope.run in s.runs:
-        for ordinal in range(len(s.graph_of(scope).nodes)):
+        graph = s.graph_of(scope)
+        for ordinal in (*range(len(graph.static.nodes)), *(graph.journal.calls if graph.journal else ())):
             if (step := s.steps.get((scope.run, scope.no, ordinal))) is not None:
                 assert step.status in FINAL, f"{step} is live in the finished {scope}"
                 s.unindex(step)
     s.unindex(scope)
     s.children.pop((scope.run, scope.no), None)
+    if scope.history is not None and scope.run in s.runs and not s.journal_of(scope).undoable:
+        del s.journals[scope.run][scope.no]  # otherwise its undo scope may still be in memory
 
 
 def _evict_run(s: State, run: Run) -> None:

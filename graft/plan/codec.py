@@ -58,7 +58,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
-    PythonAction: {"event_loop": 11, "pickle": 11},
+    PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
     Plan: {"hooks": 4, "executor": 11, "namespace": 11, "hosts": 12},
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""

@@ -47,6 +47,8 @@ PLAIN: dict[str, str] = {
     "shortage": "its member repeatedly ran out of file descriptors, processes, memory or disk space",
     UNPLACEABLE_ERROR: "its required `affinity` can no longer be met",
     "rejected": "a user rejected it, or its `concurrency` limit was reached",
+    "flow": "an async flow did something that cannot be durable, such as not awaiting a step",
+    "replay": "an async flow does not match its history, or did not yield",
     "failed": "a `fail` node without a type, or a `repeat` that reached its iteration limit",
     **EXECUTOR_ERRORS,
     NOTIFY_INVALID: "a notification was not sent: it is empty, its URL is invalid, or Apprise is not installed",

@@ -80,7 +80,7 @@ def _move(node: Node, executor: str) -> Node:
         node = evolve(
             node, check=node.check and _move(node.check, executor), undo=node.undo and _move(node.undo, executor)
         )
-    if not node.action.has_executor:
+    if not node.action.has_executor or getattr(node.action, "role", "") == "flow":
         return node
     if executor in LOCAL_EXECUTORS:
         return evolve(node, executor="", local_executor=executor)

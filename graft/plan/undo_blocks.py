@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 from attrs import evolve
 
+from graft.plan.calls import is_function
 from graft.plan.records import Block, Node, Retry
 
 SUFFIX: Final = ".undo"
@@ -47,7 +48,10 @@ def undoable(blocks: Sequence[Block]) -> list[frozenset[int]]:
         ordinals[number] = frozenset(
             i
             for i, node in enumerate(blocks[number].nodes)
-            if node.undo is not None or node.expands or ((inner := node.action.opens()) is not None and ordinals[inner])
+            if node.undo is not None
+            or node.expands
+            or is_function(node)
+            or ((inner := node.action.opens()) is not None and ordinals[inner])
         )
     return ordinals
 

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import GenericAlias, ModuleType
@@ -24,6 +25,7 @@ from uuid import UUID
 from attrs import Factory, frozen
 
 from graft.errors import GraftError
+from graft.plan.calls import is_async
 from graft.plan.python_types import ANY, MODEL_LABEL, PythonType, field_annotations, field_values, part_type
 from graft.plan.tags import has_tags, is_hint, tag_body
 from graft.usercode.importer import source_of
@@ -63,9 +65,12 @@ class ResultType:
     declared: Any = Any
     classes: dict[str, Any] = Factory(dict)
     params: dict[str, Any] = Factory(dict)
+    is_exact: bool = False
 
     @classmethod
     def of(cls, compiled: Compiled, function: FlowFunction | None) -> ResultType:
+        if is_async(compiled.plan.root):  # its result is stored exactly
+            return cls(..., is_exact=True)
         inferred = compiled.declared.lowering.analyze(ANY).result
         if function is None:
             document = next(iter(compiled.documents.values()), None)
@@ -90,6 +95,8 @@ class ResultType:
             if "result" not in outputs:
                 raise GraftError("the run has no output `result`", hint="pass the flow that it was started with")
             value, type_ = outputs["result"], part_type(type_, "result")
+        if self.is_exact:
+            return decoder.decode(value)
         with suppress(TypeError, ValueError):  # nothing enforces the annotation of a flow
             if _is_specific(self.declared):
                 return _convert(self.declared, value, decoder)
@@ -143,6 +150,17 @@ class ResultType:
                 return Any
         cls = tuple if type_.name == "namedtuple" else _CLASSES.get(type_.name, Any)
         return GenericAlias(cls, args) if args and cls is not Any else cls
+
+
+def restore_sub_flow(function: FlowFunction, outputs: Any, decoder: Decoder) -> Any:
+    """Return the result of a flow that an async flow has awaited."""
+    hints = _hints(function.function)
+    return ResultType(_result_of(function), ANY, hints.get("return", Any), {}, hints).restore(outputs, decoder)
+
+
+@lru_cache(maxsize=64)
+def _result_of(function: FlowFunction) -> Any:
+    return function.recorded({}).result
 
 
 def _convert(annotation: Any, value: Any, decoder: Decoder) -> Any:

@@ -62,6 +62,7 @@ class PythonFunction:
     config: Parameter | None = None
     state: Parameter | None = None
     is_task: bool = False  # decorated with `@task`
+    flow: Any = None  # the async flow whose function this is
     _required: frozenset[str] = field(init=False)
     _converters: dict[str, Callable[[Any], Any]] = field(init=False)
     _restorers: dict[str, Callable[[Any, IsInstance], Any] | None] = field(init=False)
@@ -149,6 +150,13 @@ class PythonFunction:
         """Call the function with the result of `bind`. An async function returns its coroutine."""
         if self.context is not None:
             bound[self.context] = context
+        if "0" in bound:  # from an async flow, for a function whose signature does not name them
+            positional = [bound.pop(name) for name in list(bound) if name.isdigit()]
+            if self.context is not None and not self.is_wrapped:
+                at = list(inspect.signature(self.function).parameters).index(self.context)
+                if at < min(len(positional), self.function.__code__.co_argcount):
+                    positional.insert(at, bound.pop(self.context))
+            return self.function(*positional, **bound)
         if self._positional:
             positional = [bound.pop(name) for name in self._positional if name in bound]
             return self.function(*positional, **bound)
@@ -175,6 +183,7 @@ def resolve(target: str, base: Path) -> PythonFunction:
 
 def inspect_function(target: str, function: Any) -> PythonFunction:
     is_task = hasattr(function, "__graft_function__") or isinstance(function, ParamValidator)
+    flow = function if is_task and getattr(function, "is_async", False) else None
     function = getattr(function, "__graft_function__", function)  # unwrap a `@task`
     if not callable(function):
         raise TargetProblem(f"`{target}` is a {type(function).__name__}, not a function", type="python.TypeError")
@@ -207,7 +216,14 @@ def inspect_function(target: str, function: Any) -> PythonFunction:
         is_async=_is_async(function),
         doc=inspect.getdoc(function) or "",
         is_task=is_task,
+        flow=flow,
     )
+
+
+def parameters_of(function: Any) -> tuple[list[str], bool, str | None]:
+    """See `graft.flow_runtime.parameters`."""
+    inspected = inspect_function(function.__name__, function)
+    return list(inspected.params), inspected.accepts_any, inspected.context
 
 
 def _from_class(target: str, node: NodeClass, is_task: bool) -> PythonFunction:

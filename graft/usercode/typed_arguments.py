@@ -41,6 +41,14 @@ def convert_typed(annotation: Any, value: Any, decoder: Decoder, is_instance: Is
     return TypedStructurer(decoder, is_instance).convert(annotation, value, "$")
 
 
+def convert_result(annotation: Any, value: Any, decoder: Decoder) -> Any:
+    """Decode the result of a built-in step to the class in its `returns`. Raises ValueError for a mismatch."""
+    try:
+        return convert_typed(annotation, value, decoder, None)
+    except TypeError as error:
+        raise ValueError(str(error)) from None
+
+
 def classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
     annotation = unwrap_annotation(annotation)
     cls, parts = typing.get_origin(annotation) or annotation, typing.get_args(annotation)

@@ -14,7 +14,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.artifacts import stored_hashes
 from graft.plan.spilled import INLINE_BYTES
-from graft.statuses import OutcomeStatus
+from graft.statuses import SUSPENDED, OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
 class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     """The result of an attempt. On success, `value` holds its JSON result and `state` any JSON state update.
 
+    If a function fails in an async flow, `value` holds its exception.
     `cache_key` is the key under which to cache the result. `source` describes the origin of a reused result.
     """
 
@@ -105,14 +106,14 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     cache_key: KeyParts = ()
     source: str = ""
     artifacts: bytes | None = None  # JSON, see `graft.plan.artifacts`
-    adds: bytes | None = None  # nodes to add to the run as JSON, see `graft.plan.added_nodes`
+    adds: bytes | None = None  # nodes to add to the run as JSON, see `graft.plan.added_nodes`, or an `Activation`
     lacks: str = ""  # the SHA-256 of the missing input file that caused the attempt to be lost
     dependencies: KeyParts = ()  # of the result to cache
     key_digest: int = 0  # of a reused result
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""
-        results = (self.value, self.state, self.adds) if self.status == "succeeded" else ()
+        results = (self.value, self.state, self.adds) if self.status in ("succeeded", SUSPENDED) else (self.value,)
         return {sha256 for data in (self.artifacts, *results) if data for sha256 in stored_hashes(data)}
 
     @property

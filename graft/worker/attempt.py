@@ -15,6 +15,7 @@ from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.error_types import UNUSABLE_RESULT, matches
+from graft.plan.spilled import INLINE_BYTES
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import OutcomeStatus
@@ -297,7 +298,16 @@ class RunningAttempt:
         text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
         if _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
-        return Outcome("failed", error=self.record(failure), retry_after_ms=failure.retry_after_ms)
+        return Outcome("failed", self._stored_exception(failure), self.record(failure), failure.retry_after_ms)
+
+    def _stored_exception(self, failure: StepFailure) -> bytes | None:
+        """Return the exception of a task in the form in which its async flow raises it again."""
+        if failure.exception is None or getattr(self.assignment.node.action, "role", "") != "call":
+            return None
+        from graft.async_flows.exceptions import store_exception
+
+        data = self.redact_result(store_exception(failure.exception))
+        return data if len(data) <= INLINE_BYTES else None
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
         """Add the attempt's artifacts, and a note on ignored files, to `outcome`."""

@@ -106,7 +106,7 @@ def check_node_resources(flow: FlowDecl, typing: ExpressionTyper, block: BlockDe
 
 def report_ignored_hosts(root: FlowDecl, flows: list[FlowDecl]) -> None:
     """Warn about sub-flows whose `hosts` differs from that of the root flow, which decides for the whole run."""
-    hosts = root.hosts or "private"
+    hosts = root.host_sharing
     for flow in flows:
         if flow.hosts not in (None, hosts):
             flow.report.warning(

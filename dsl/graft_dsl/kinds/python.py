@@ -24,6 +24,7 @@ _REGISTERED = re.compile(r"[A-Za-z_][\w-]*")
 def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
     check_artifacts(checks, node)
     _check_expands(checks, node)
+    _check_async_flow(checks, block, node)
     target = node.keys.get("python")
     signature = None if target is None else _signature(checks, node, target)
     arguments = node.keys.get("with")
@@ -80,6 +81,20 @@ def _check_expands(checks: CheckContext, node: NodeDecl) -> None:
             )
 
 
+def _check_async_flow(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> None:
+    """Reject anything next to the function of an async flow, whose scope belongs to the steps that it calls."""
+    if not node.keys.get("async_flow"):
+        return
+    is_alone = block is checks.flow.root and list(block.nodes.values()) == [node] and not block.finals
+    if not is_alone or checks.flow.state or node.written.keys() - {"python", "with", "async_flow", "doc", "runs_on"}:
+        checks.flow.report.error(
+            "GR035",
+            "an async flow cannot have `state`, further nodes, or options on the node of its function",
+            node.at,
+            suggestion='use Python variables and steps inside it; to call it from here, use `flow = "file.py:name"`',
+        )
+
+
 def _suggest_target(target: str) -> str | None:
     path = target.replace("/", ".")
     module, _, name = path.rpartition(".")
@@ -95,6 +110,7 @@ def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:
         "process" if get("executor") == "process" else "thread",
         event_loop=get("event_loop", "auto"),
         pickle=get("pickle", False),
+        role="flow" if get("async_flow") else "task",
     )
 
 
@@ -124,6 +140,15 @@ PICKLE = Modifier(
     "pickle the parts of the result that have no codec",
     "pickle = true",
 )
+ASYNC_FLOW = Modifier(
+    "async_flow",
+    Bool(),
+    "opt-in",
+    "general",
+    "the function is an async flow, and the only node of this one; `graft export` writes this",
+    "async_flow = true",
+)
+
 KIND = NodeKind(
     "python",
     Text("`package.module:function`, or a registered node type", plain=True),
@@ -131,5 +156,5 @@ KIND = NodeKind(
     'python = "shop.pricing:quote"',
     check,
     build,
-    (WITH, EXECUTOR, EXECUTOR_OPTIONS, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS, PICKLE),
+    (WITH, EXECUTOR, EXECUTOR_OPTIONS, EVENT_LOOP, HEARTBEAT, ARTIFACTS, EXPANDS, PICKLE, ASYNC_FLOW),
 )

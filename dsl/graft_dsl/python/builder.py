@@ -13,6 +13,7 @@ import re
 import signal
 import sys
 import sysconfig
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
@@ -55,6 +56,9 @@ class BuildTimeout(BaseException):
 @contextmanager
 def time_limits(build_seconds: float, import_seconds: float) -> Iterator[None]:
     """Raise BuildTimeout in the main thread once imports, or all other code, have used up their time."""
+    if threading.current_thread() is not threading.main_thread():  # an async flow is compiling a sub-flow
+        yield
+        return
     spent: defaultdict[bool, float] = defaultdict(float)
     sampled_at = time.monotonic()
 

@@ -362,7 +362,7 @@ class _Writer:
 
     def lint(self, function: FlowFunction, where: WrittenLocation) -> None:
         """Report the mistakes that only static analysis of the source can find."""
-        for mistake, location, severity in lint_flow_function(function.function):
+        for mistake, location, severity in () if function.is_async else lint_flow_function(function.function):
             at = ("silent", len(self.places))
             self.places[at] = location
             self.report(mistake, at, severity)
@@ -371,6 +371,9 @@ class _Writer:
             self.places[at] = WrittenLocation(where.file, position, WHOLE)
             text = f"`{called}` is called once, at compile time, so every run gets the same value"
             hint = "call it in a `@task`, or make it a param"
+            if function.is_async:
+                text = f"`{called}` returns another value when the flow is replayed"
+                hint = "use `graft.now()`, `graft.random()` or `graft.uuid4()`, or call it in a `@task`"
             self.problems.append(WrittenProblem("GR606", text, at, hint, severity="warning"))
 
     def record_arguments(self, function: Any, values: Mapping[str, Any], at: KeyPath) -> None:

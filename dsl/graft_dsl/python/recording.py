@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
+import graft.flow_runtime as flow_runtime
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python.references import Misuse, Reference, is_internal
 from graft_dsl.python.snapshots import snapshot
@@ -193,9 +194,18 @@ class Recording:
 recording: ContextVar[Recording | None] = ContextVar("recording", default=None)
 
 
+def in_async_flow() -> bool:
+    """Return whether the calling code runs in an async flow, where steps are awaited instead of declared."""
+    return flow_runtime.running.get() is not None and recording.get() is None
+
+
 def current_recording(caller: str) -> Recording:
     """Return the active recording, or raise Misuse outside a flow."""
     active = recording.get()
+    if active is None and (running := flow_runtime.running.get()) is not None:
+        running.refuse(
+            f"{caller} is for flows that are not async", "use plain Python, such as `try`, `raise` or a variable"
+        )
     if active is None:
         raise Misuse(f"{caller} was called outside a flow", "call it in a function decorated with `@flow`")
     return active

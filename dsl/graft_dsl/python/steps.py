@@ -13,23 +13,28 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterable
+from contextvars import Context
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 import graft.flow_runtime as flow_runtime
+from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
+from graft_dsl.python import calls
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
+    CallSite,
     RecordedBlock,
     RecordedNode,
     Recording,
     call_site,
     current_recording,
     field_of,
+    in_async_flow,
     recording,
 )
 from graft_dsl.python.references import Misuse, Reference, field_or_method, raised_errors
@@ -338,7 +343,17 @@ class Task(Generic[P, R]):
         self._keys = keys
         self._params = _param_names(function)
 
+    @classmethod
+    def with_options(cls, function: Callable[P, Any], options: dict[str, Any]) -> Self:
+        return cls(function, _record_options(options))
+
+    def options(self) -> dict[str, Any]:
+        """Return the keys of the decorator."""
+        return {key: option.value for key, option in self._keys.items()}
+
     def __call__(self, *args: Any, **kwargs: Any) -> Planned[R]:
+        if in_async_flow():
+            return calls.call_task(self, args, kwargs)  # type: ignore[no-any-return]
         if recording.get() is None:
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
@@ -354,6 +369,8 @@ class Task(Generic[P, R]):
         Returns:
             A step whose result has the same order, or keys, as `items`.
         """
+        if in_async_flow() and items is not _NO_ITEMS:
+            return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
         call = _map_arguments(items, args, kwargs)
         keys = call.pop("keys")
         return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)  # type: ignore[return-value]
@@ -419,29 +436,48 @@ class FlowFunction:
     """A function decorated with `flow`. Calling it runs it, or declares a sub-flow inside another flow."""
 
     def __init__(self, function: Callable[..., Any], keys: dict[str, Argument]) -> None:
-        if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-            raise Misuse(
-                "a flow function cannot be async or a generator", "remove `async`, `await` and `yield`", code="GR604"
-            )
+        if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
+            raise Misuse("a flow function cannot be a generator", "remove `yield`, and return a list", code="GR604")
         if not inspect.isfunction(function):
             raise Misuse("`@flow` can only decorate a function", "put `@flow` above a `def`", code="GR604")
         functools.update_wrapper(self, function)
         self.function, self.keys = function, keys
+        self.is_async = inspect.iscoroutinefunction(function)
+        if self.is_async:
+            self.__graft_function__ = function  # it is also the target of its own node
         self.params = inspect.signature(function).parameters
         for name, param in self.params.items():
             if param.kind not in (param.POSITIONAL_OR_KEYWORD, param.KEYWORD_ONLY):
                 hint = "remove `/`, or use a `list` or `dict` param instead of `*args` or `**kwargs`"
                 raise Misuse(f"`{name}` cannot be a param: params are passed by name", hint, code="GR604")
 
+    @classmethod
+    def with_options(cls, function: Callable[..., Any], options: dict[str, Any]) -> Self:
+        return cls(function, _record_options(options))
+
+    def options(self) -> dict[str, Any]:
+        """Return the keys of the decorator."""
+        return {key: option.value for key, option in self.keys.items()}
+
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if in_async_flow():
+            return calls.call_flow(self, self.function.__name__, args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
+        if in_async_flow() and items is not _NO_ITEMS:
+            return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
+
+    def restore_result(self, outputs: Any, decoder: Any) -> Any:
+        """Return what the flow's function returns, given the stored outputs of a run of it."""
+        if self.is_async:
+            return decoder.decode(outputs["result"])
+        return Context().run(flow_runtime.restore, self, outputs, decoder)  # it is traced outside the calling flow
 
     @functools.cached_property
     def validators(self) -> Any:
@@ -485,13 +521,24 @@ class FlowFunction:
         params = {name: Reference(("attr", ("var", "params"), name)) for name in self.params}
         token, errors_token = recording.set(recorded), raised_errors.set([])
         try:
-            recorded.result = observe(self.function)(**params)
+            recorded.result = self._declare_function(params) if self.is_async else observe(self.function)(**params)
             for error in raised_errors.get() or ():
                 raise error
         finally:
             recording.reset(token)
             raised_errors.reset(errors_token)
         return recorded
+
+    def _declare_function(self, params: dict[str, Any]) -> Planned[Any]:
+        """Declare the only step of an async flow, which runs its function."""
+        keys = {"async_flow": Argument(True, CallSite(self.function.__code__, 0), "async_flow")}
+        step = current_recording("`@flow`").add("python", self, FUNCTION_NAME, FUNCTION_NAME, kwargs=params, keys=keys)
+        step.site = keys["async_flow"].site
+        return Planned(step)
+
+    @property
+    def _params(self) -> Iterable[str]:
+        return self.params
 
 
 class FlowFile:
@@ -511,12 +558,16 @@ class FlowFile:
         return param_names(self.path)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if in_async_flow():
+            return calls.call_flow(self, self.path.name.partition(".")[0], args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
+        if in_async_flow() and items is not _NO_ITEMS:
+            return calls.call_map(self, self.path.stem, items, args, kwargs)  # type: ignore[no-any-return]
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 

@@ -10,8 +10,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+import graft.flow_runtime as flow_runtime
+from graft_dsl.python import calls
 from graft_dsl.python.carry import CarriedValues
-from graft_dsl.python.recording import Argument, call_site, current_recording
+from graft_dsl.python.recording import Argument, call_site, current_recording, in_async_flow
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import Planned, PlannedScope
 
@@ -20,6 +22,8 @@ _OMITTED: Any = object()
 
 def _step(kind: str, verb: str, first: Any, second: Any, keys: dict[str, Any]) -> Planned[Any]:
     name, payload = (keys.pop("name", None), first) if second is _OMITTED else (first, second)
+    if in_async_flow() and kind not in ("value", "fail"):
+        return calls.call_builtin(globals()[verb], name or verb.rstrip("_"), payload, keys)  # type: ignore[no-any-return]
     return Planned(
         current_recording(f"`{verb}`").add(
             kind, payload, name, verb.rstrip("_"), kwargs=keys, shift=int(second is not _OMITTED)
@@ -131,6 +135,8 @@ def approval(name: Any, question: Any = _OMITTED, /, **keys: Any) -> Planned[Any
         A step whose result has `approved`, `by`, `at` and the form's fields.
     """
     step_name, ask, position = (keys.pop("name", None), name, 0) if question is _OMITTED else (name, question, 1)
+    if in_async_flow():
+        return calls.call_builtin(approval, step_name or "approval", ask, keys)  # type: ignore[no-any-return]
     options = {"ask": Argument(ask, call_site(), position)}
     return Planned(
         current_recording("`approval`").add("wait", "approval", step_name, "approval", kwargs=keys, keys=options)
@@ -145,6 +151,8 @@ def signal(name: str, /, **keys: Any) -> Planned[Any]:
         **keys: Step options, such as `returns`, `timeout` and `on_timeout`.
     """
     step_name = keys.pop("name", name)
+    if in_async_flow():
+        return calls.call_builtin(signal, step_name, name, keys)  # type: ignore[no-any-return]
     options = {} if step_name == name else {"signal": Argument(name, call_site(), 0)}
     return Planned(current_recording("`signal`").add("wait", "signal", step_name, name, kwargs=keys, keys=options))
 
@@ -199,7 +207,10 @@ def secret(name: str, /, **source: str) -> Any:
         name: The secret's name, and by default the environment variable that holds it.
         **source: Another source: `env="VARIABLE"` or `file="path"`.
     """
-    current_recording("`secret`").secrets.setdefault(name, Argument(source or {"env": name}, call_site(), 0))
+    if in_async_flow():
+        flow_runtime.running.get().secrets.setdefault(name, source)
+    else:
+        current_recording("`secret`").secrets.setdefault(name, Argument(source or {"env": name}, call_site(), 0))
     return Reference(("var", f"secrets.{name}"))
 
 

@@ -36,7 +36,8 @@ def tolerated_errors(view: RunView) -> Iterator[ErrorRecord]:
     waiting = [(step, view.status == "succeeded") for step in reversed(view.steps)]
     while waiting:
         step, is_contained = waiting.pop()
-        node = nodes[plan_path(step.path)]
+        if (node := nodes.get(plan_path(step.path))) is None:
+            continue
         is_contained = is_contained or step.status == "succeeded" or node.on_failure == "continue"
         if (
             is_contained

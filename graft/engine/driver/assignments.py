@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 
 from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine import Engine, StartAttempt
+from graft.engine.driver.activations import ActivationLookup, Activations
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
@@ -20,11 +21,11 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
-from graft.engine.graph import PlanGraph, plan_graph
+from graft.engine.graph import BlockGraph, PlanGraph, plan_graph
 from graft.engine.records import NONE, Run, Scope
 from graft.engine.registries.defaults import with_defaults
 from graft.errors import PlanError
-from graft.plan import Block, ErrorRecord, Node, Plan, encode
+from graft.plan import Block, DeclaredSecret, ErrorRecord, Node, Plan, encode
 from graft.plan.added_nodes import (
     COPIES,
     MAX_ADDED_BYTES,
@@ -34,6 +35,7 @@ from graft.plan.added_nodes import (
     plan_of_next,
     read_added,
 )
+from graft.plan.calls import is_function
 from graft.plan.placement import with_executor
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker.assignment import Assignment, Outcome
@@ -118,17 +120,21 @@ class Assigner:
         self.needed_keys = NeededKeys(engine, values)
         self._caching_plans = LruCache[str, bool](CACHED_PLANS)
         self._undo_inputs = UndoInputs(view, values)
+        self._activations = Activations(values)
         self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
 
-    def assignment(self, effect: StartAttempt) -> Assignment:
-        """Build an assignment. Map items that start together reuse most of the previous one."""
+    def assignment(self, effect: StartAttempt, page: int | None = None) -> Assignment:
+        """Build an assignment. Map items that start together reuse most of the previous one.
+
+        An activation gets its journal from the index `page`, or else from where the previous one stopped reading.
+        """
         run_no, scope_no, ordinal = effect.key
         state = self._engine.state
         run, scope = state.runs[run_no], state.scopes[run_no, scope_no]
         path = self._paths.path(run_no, scope_no, ordinal)
         applied, last = self._last
         if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
-            assignment = self._build(effect, run, scope, path)
+            assignment = self._build(effect, run, scope, path, page)
             self._last = (
                 self._engine.applied,
                 assignment if scope.of == NONE and not (run.caller or assignment.is_check) else None,
@@ -146,10 +152,9 @@ class Assigner:
             recall=cache_lookup(self._view, state, self.needed_keys, last.node, effect.key, path),
         )
 
-    def _build(self, effect: StartAttempt, run: Run, scope: Scope, path: str) -> Assignment:
+    def _build(self, effect: StartAttempt, run: Run, scope: Scope, path: str, page: int | None) -> Assignment:
         state = self._engine.state
-        plan = state.plan_in(scope)
-        graph = plan.blocks[scope.block]
+        plan, graph = self._values.plan_of(scope, effect.key[2]), state.graph_of(scope)
         flow = self._flow_block(scope, graph.block)
         is_check = graph.role == "check"
         is_regular = scope.of == NONE and not is_check  # neither an undo nor a check
@@ -160,6 +165,9 @@ class Assigner:
         else:
             subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
             lookup = lookup_of(self._values, self._paths, effect.key, subject)
+        if is_function(node):
+            lookup = ActivationLookup(self._values, self._view, effect.key, subject, page, state.meta.failovers)
+        called = self._template_secrets(scope, plan, graph)
         return Assignment(
             run_id=run.id,
             key=effect.key,
@@ -168,7 +176,7 @@ class Assigner:
             path=path,
             node=with_defaults(node, state.meta.config),
             lookup=lookup,
-            secrets={secret.name: secret for secret in flow.secrets},
+            secrets={secret.name: secret for secret in (*flow.secrets, *called)},
             base=_directory(run.base, flow.directory),
             idempotency_key=subject if is_check or is_regular else self._keys.for_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
@@ -184,8 +192,13 @@ class Assigner:
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
-            flow_caches_functions=node.kind == "python" and self._caches_functions(plan),
+            flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
         )
+
+    @staticmethod
+    def _template_secrets(scope: Scope, plan: PlanGraph, graph: BlockGraph) -> tuple[DeclaredSecret, ...]:
+        """Return the secrets of a call, its undo or its check. An async flow declares them as it runs."""
+        return plan.plan.root.secrets if graph.is_async or scope.template else ()
 
     def _caches_functions(self, plan: PlanGraph) -> bool:
         """Return whether a plan has a cached Python step, or can add one."""
@@ -207,7 +220,8 @@ class Assigner:
         if outcome.adds is None or (run, scope) not in self._engine.state.scopes:
             return replace(outcome, adds=None)  # the run has finished and will reject the result
         try:
-            return replace(outcome, adds=added_plan(self._values, self._values.scope(run, scope), outcome.adds))
+            convert = self._activations.validate if is_function(assignment.node) else partial(added_plan, self._values)
+            return replace(outcome, adds=convert(self._values.scope(run, scope), outcome.adds))
         except InvalidAddition as invalid:
             title, _, detail = str(invalid).partition("\n")
             error = ErrorRecord("output_schema", title, detail, assignment.path, assignment.attempt)

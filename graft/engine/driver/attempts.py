@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
 from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
+from graft.engine.driver.activations import requested_page
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
@@ -32,7 +33,7 @@ from graft.engine.records import JobRecord
 from graft.engine.registries.cache import key_digest
 from graft.ids import StepKey
 from graft.interfaces import Counter
-from graft.statuses import PARTLY_UNDONE
+from graft.statuses import PARTLY_UNDONE, SUSPENDED
 from graft.worker.assignment import Assignment, JobHandle, Outcome
 
 SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
@@ -105,6 +106,7 @@ class Attempts:
         self._waiting: deque[_PendingOutcome] = deque()  # not submitted yet
         self._waiting_bytes = 0
         self._held: list[StartAttempt] = []  # waiting for a lease
+        self._paging: list[tuple[StartAttempt, int]] = []  # activations that need more of their journal
         self.jobs: dict[StepKey, JobAttempt] = {}
         self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
         self.incarnation = environment.entropy.u64() >> 1
@@ -132,7 +134,7 @@ class Attempts:
 
     # Engine events
 
-    def start(self, effect: StartAttempt) -> Order | None:
+    def start(self, effect: StartAttempt, page: int | None = None) -> Order | None:
         if effect.member != self._member or effect.incarnation != self.incarnation or not self.is_serving:
             return self._detach(effect.key) if effect.key in self.jobs else None
         if (effect.key, effect.token) in self._settling:
@@ -148,7 +150,7 @@ class Attempts:
         if step.status == "cancelling" and (effect.key, effect.token) not in self._running:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
-        return RunAttempt(self._assigner.assignment(effect))
+        return RunAttempt(self._assigner.assignment(effect, page))
 
     def _start_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
         if self.job_attempt(effect.key, effect.token) is not None:
@@ -243,6 +245,10 @@ class Attempts:
             is_lost = True  # the shutdown signal also reached the child process
         if not self.is_serving:
             return
+        if outcome.status == SUSPENDED and (page := requested_page(outcome)) is not None:
+            effect = StartAttempt(assignment.key, assignment.token, assignment.attempt, self._member, self.incarnation)
+            self._paging.append((effect, page))
+            return
         if version < OUTCOMES_SINCE.get(outcome.status, 1):
             outcome = _downgrade_to_failure(outcome, version)
         if outcome.cache_key or outcome.key_digest:
@@ -304,6 +310,9 @@ class Attempts:
 
     def submit(self, *, everything: bool = False) -> list[Order]:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
+        if self._paging:
+            paging, self._paging = self._paging, []
+            return [*filter(None, (self.start(*request) for request in paging)), *self.submit(everything=everything)]
         if not self._waiting:
             return []
         is_busy = (self._running or self.jobs) and len(self._settling) - len(self._waiting) >= MAX_UNBATCHED

@@ -17,7 +17,7 @@ failover itself would not do, since it is applied offline. A suspended wait has 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from graft.engine import errors, steps, suspects
@@ -177,6 +177,29 @@ def overdue_timer(s: State, command: AnswerWait) -> tuple[Timer, bool] | None:
                 return (deadline, run, scope.no, ordinal), False
         step = s.parent_of(scope) if scope.status == "running" else None  # a `finally` is shielded
     return None
+
+
+def overdue_calls(s: State, command: AnswerWait) -> list[Timer]:
+    """Return the overdue timers of the async flows around the wait that would take this answer, earliest first."""
+    timers, step = list[Timer](), waiting_step(s, command)
+    while step is not None:
+        if (scope := s.scope_of(step)).history is not None:
+            siblings = (call for call in s.live_children(scope) if not call.awaits_answer)
+            timers += ((call.wake, *steps.key_of(call)) for call in siblings if 0 < call.wake <= s.meta.wall)
+        step = s.parent_of(scope)
+    return sorted(timers)
+
+
+def put_back(s: State, run: Run, signals: Sequence[BufferedAnswer]) -> None:
+    """Deliver signals again, ahead of those in the buffer, because the waits that took them were cancelled."""
+    unclaimed = []
+    for signal in signals:
+        if (key := s.listeners.first(run.no, signal.to)) is None:
+            unclaimed.append(signal)
+        else:
+            _deliver(s, s.steps[key], signal)
+    s.edit(run)
+    run.buffered_answers = (*unclaimed, *run.buffered_answers)
 
 
 def accept(s: State, run: Run, command: AnswerWait) -> str | None:

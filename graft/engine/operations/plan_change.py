@@ -55,6 +55,7 @@ def incompatible_ordinals(scope: Scope, old: BlockGraph, new: BlockGraph) -> set
     """Return the ordinals whose records are invalid because the node was removed or changed shape."""
     if old is new or scope.node != NONE:
         return set()
+    old, new = old.static, new.static
     compatible = {i for i in new.ordinals.values() if i < len(old.nodes) and shape(old.nodes[i]) == shape(new.nodes[i])}
     return set(range(len(old.nodes))) - compatible
 

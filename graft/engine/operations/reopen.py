@@ -6,13 +6,15 @@ contain such reruns are reopened. A `once` step never reruns automatically; it b
 
 from __future__ import annotations
 
-from graft.engine import items, loops, scopes, shared_state, steps, undo
+from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
+from graft.engine.journal import Entry
 from graft.engine.operations import answers
 from graft.engine.operations.pause import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
+from graft.engine.operations.rewind import rewind
 from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
 from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
@@ -81,6 +83,7 @@ def next_generation(
     if from_step is not None:
         rerun.forced.setdefault(from_step[0], set()).add(from_step[1])
         rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
+        rerun.name_ancestors(s, s.steps[run.no, *from_step])
     _reopen(s, s.scopes[run.no, 0], rerun)
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
@@ -100,6 +103,12 @@ class RerunSet:
         self.undone, self.change = undone, change
         self.forced = {scope: set(ordinals) for scope, ordinals in undone.items()}
         self.opened: dict[int, set[int]] = {}
+        self.named: set[tuple[int, int]] = set()  # the step that the user named, and its ancestors
+
+    def name_ancestors(self, s: State, step: Step | None) -> None:
+        while step is not None:
+            self.named.add((step.scope, step.ordinal))
+            step = s.parent_of(s.scope_of(step))
 
     def steps_in(self, scope: Scope) -> list[Step]:
         """Return a scope's previous steps that have not been deleted, by ordinal."""
@@ -130,6 +139,9 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     children = {step.ordinal: step for step in rerun.steps_in(scope) if not step.earlier}
     for ordinal in sorted(incompatible_ordinals(scope, old_graph, s.graph_of(scope)) & children.keys()):
         reset_step(s, children.pop(ordinal), rerun, is_undone=True)
+    if scope.history is not None:
+        _reopen_async(s, scope, children, rerun)
+        return
     restarted, partial = _select_reruns(s, scope, children, rerun)
     for ordinal in sorted(restarted & children.keys()):
         reset_step(s, children.pop(ordinal), rerun)
@@ -152,6 +164,53 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     if scope.kind == "map":
         scopes.fill_map(s, scope)
     scopes.close_if_done(s, scope)
+
+
+def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: RerunSet) -> None:
+    """Rewind an async flow (`graft.engine.operations.rewind`), and start its function again."""
+    journal, function = s.journal_of(scope), s.graph_of(scope).body[-1]
+    forced, undone = rerun.forced.get(scope.no, set()), rerun.undone.get(scope.no, set())
+    touched = forced | rerun.opened.get(scope.no, set())
+    made = {ordinal: children.pop(ordinal) for ordinal in sorted(children) if scope.is_call(ordinal)}
+    named = {ordinal for no, ordinal in rerun.named if no == scope.no}
+    invalid = named | {i for i in touched & made.keys() if made[i].status == "succeeded" and not made[i].neutral}
+    history = calls.history_of(scope)
+    failed_at = 1 if any(not scope.is_call(ordinal) for ordinal in named) else history.failed_at
+    plan = rewind(
+        journal,
+        made,
+        failed_at,
+        invalid,
+        lambda step: step.ordinal not in forced and _can_reopen(s, step, rerun),
+        s.meta.clock,
+    )
+    remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
+    cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
+    for ordinal, step in made.items():
+        s.edit(step)
+        if ordinal < history.first:
+            continue
+        if ordinal not in remaining or (ordinal in undone and step.neutral):
+            reset_step(s, step, rerun)
+        elif ordinal in plan.reopened:
+            s.move(step, "reopen", s.run_of(step).reason)
+            _reopen_step(s, scope, step)
+        elif ordinal in touched:  # the function has handled its failure, and it stays undone
+            step.may_have_effect = False
+            if (child := s.scopes.get((step.run, step.child))) is not None:
+                s.edit(child)
+                child.undone = True
+        else:
+            step.neutral &= ordinal in cancelled
+    entries = plan.entries or [Entry("start", 0, s.meta.clock)]
+    seen = min(history.seen, plan.seen)
+    calls.start_epoch(s, scope, journal.copy(()), entries, seen=seen, is_rewound=True, has_removed=True)
+    for ordinal, step in sorted(children.items()):
+        if ordinal == function or step.status != "succeeded" or ordinal in forced:
+            reset_step(s, children.pop(ordinal), rerun)
+    _resume_body(s, scope, children, set())
+    for ordinal in sorted(plan.reopened):
+        _reopen_inside(s, made[ordinal], rerun)
 
 
 def _reopen_inside(s: State, step: Step, rerun: RerunSet) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from graft.engine import scopes, shared_state, steps, undo
+from graft.engine import calls, scopes, shared_state, steps, undo
 from graft.engine.commands import UpgradeRun
 from graft.engine.graph import BlockGraph, PlanGraph
 from graft.engine.operations import answers, reopen
@@ -31,6 +31,8 @@ MAX_PLANS: Final = 100  # previous plans per run
 IS_ENDING: Final = "the run is ending: it can be moved when it has ended"
 CONCURRENCY_CHANGED: Final = "`concurrency` of the flow has changed, and the run has a key by the old one"
 STATE_CHANGED: Final = "`state` of the flow has changed, and steps of the run have given something for the old one"
+KIND_CHANGED: Final = "a flow of the run has changed between `def` and `async def`: start a new run"
+VALIDATORS_CHANGED: Final = "an async flow has gained a param that Python code validates: start a new run"
 ORDINALS_CHANGED: Final = "the plan was made for a run that had another one"
 
 
@@ -96,6 +98,9 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     _start_generation(s, run, command.note)
     for live, limit in zip(live_scopes, limits, strict=True):
         _switch_scope(s, analysis, live, below, limit)
+    for scope in s.scopes_of_run(run.no):
+        if scope.history is not None and scope.status != "ended":
+            calls.replay(s, scope)
     answers.carry_over_approvals(s, run)
     for step, limit in waits:
         if step.awaits_answer and s.meta.rules >= 8:
@@ -225,7 +230,11 @@ class _UpgradeAnalysis:
         undone = undo.undone_in(s, s.steps_of_run(self._run.no))
         pending = [(s.scopes[self._run.no, 0], 0)]
         for scope, block in pending:
-            old, new = s.graph_of(scope), self.graph.blocks[block]
+            old, new = s.graph_of(scope).static, self.graph.blocks[block]
+            if old.is_async != new.is_async:
+                return KIND_CHANGED
+            if old.is_async and len(old.nodes) != len(new.nodes):
+                return VALIDATORS_CHANGED
             if (scope.plan, scope.block, block) not in checked:
                 checked.add((scope.plan, scope.block, block))
                 names = [node.name for node in new.nodes[: len(old.nodes)]]
@@ -285,7 +294,7 @@ class _UpgradeAnalysis:
         """For each scope that continues: the nodes that change or run again, and their dependents."""
         affected = {}
         for live in self.scopes():
-            old, new = self._s.graph_of(live.scope), self.graph.blocks[live.block]
+            old, new = self._s.graph_of(live.scope).static, self.graph.blocks[live.block]
             changed = self.change.changed_in_block(live.block) | {step.ordinal for step in live.leaving}
             changed |= incompatible_ordinals(live.scope, old, new)
             for i, (before, after) in enumerate(zip(old.nodes, new.nodes, strict=False)):
@@ -302,7 +311,7 @@ class _UpgradeAnalysis:
         """Yield the scopes that continue, outermost first."""
         pending = [(self._s.scopes[self._run.no, 0], 0)]
         for scope, block in pending:
-            leaving = self._steps_to_reset(scope, block) if scope.node == NONE else []
+            leaving = self._steps_to_reset(scope, block) if scope.node == NONE and scope.history is None else []
             yield _LiveScope(scope, block, leaving)
             for step in self._steps.get(scope.no, ()):
                 if step not in leaving and (child := self._inner(step)) is not None and _continues(child):

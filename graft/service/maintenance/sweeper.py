@@ -164,7 +164,9 @@ class Sweeper(MemberObserver):
             await trio.lowlevel.checkpoint()
             graph = self._host.view.plan(hash)
             unused.difference_update(() if graph is None else declared(graph))
-        for added in self._host.engine.state.added.values():
+        state = self._host.engine.state
+        templates = (journal.templates for journals in state.journals.values() for journal in journals.values())
+        for added in (*state.added.values(), *templates):
             for graph in added.values():
                 unused.difference_update(declared(graph))
         return tuple(sorted(unused))

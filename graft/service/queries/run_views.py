@@ -342,7 +342,12 @@ class TreeBuilder:
             )
             for ordinals in (graph.body, graph.finals)
         ]
-        return (*views[0], *undone, *views[1])
+        calls = (
+            self._step(scope, graph.nodes[i], steps[i])
+            for i in sorted(steps)
+            if scope.history and i >= scope.history.first
+        )
+        return (*views[0], *calls, *undone, *views[1])
 
     def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
         """Describe a node that has no step: pending, or cancelled if its scope has finished."""
@@ -447,7 +452,7 @@ def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Pat
     for step in live:
         if step.needs_user and not _is_expired(step, wall):
             parked.append(step)
-        elif step.child == NONE:  # a parent step's progress depends on its children
+        elif step.child == NONE and not step.is_suspended:  # a parent step's progress depends on its children
             return None
     parked.sort(key=lambda step: (step.scope, step.ordinal))
     reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}" for step in parked[:3])

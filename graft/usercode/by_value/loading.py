@@ -11,12 +11,16 @@ import sys
 from itertools import count
 from pathlib import Path
 from types import CodeType
-from typing import Any
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from graft.import_aliases import keep_released_names
 from graft.usercode.by_value.files import read_pickle, task_file
 from graft.values.classes import sent_with
 from graft.values.registry import registered
+
+sent_as: Final[WeakKeyDictionary[Any, str]] = WeakKeyDictionary()
+"""The targets of the functions that arrived with an async flow, and that it may call as tasks."""
 
 
 class Unloadable(Exception):
@@ -42,7 +46,15 @@ def load_task(target: str, base: Path) -> tuple[Any, list[type]]:
         pass
     registered.update(last["codecs"])
     sent_with.update(dict.fromkeys(last["classes"], target))
-    return task, last["classes"]
+    callables = last.get("callables", {})
+    prefix = target.partition(":")[0]
+    sent_as.update({getattr(value, "function", value): f"{prefix}:{key}" for key, value in callables.items()})
+    return callables.get(name, task), last["classes"]
+
+
+def restore_decorated(cls: Any, function: Any, options: dict[str, Any]) -> Any:
+    """Rebuild a task or a flow with its options, which an async flow reads as it runs."""
+    return cls.with_options(function, options)
 
 
 def restore_code(code: CodeType, label: str, source: str) -> CodeType:

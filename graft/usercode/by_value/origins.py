@@ -46,15 +46,15 @@ def _is_on_path(package: str, _path: tuple[str, ...]) -> bool:
 
 def is_importable(value: Any) -> bool:
     """Return whether importing a function or class by its name gives this object, or the task that wraps it."""
-    return _is_named(value) and is_importable_module(value.__module__)
+    return is_named(value) and is_importable_module(value.__module__)
 
 
 def is_current(cls: type) -> bool:
     """Return whether a class has not been redefined, as far as that is known."""
-    return "<locals>" in cls.__qualname__ or _is_named(cls)
+    return "<locals>" in cls.__qualname__ or is_named(cls)
 
 
-def _is_named(value: Any) -> bool:
+def is_named(value: Any) -> bool:
     named: Any = sys.modules.get(getattr(value, "__module__", None) or "")
     for part in value.__qualname__.split("."):
         named = getattr(named, part, None)

@@ -27,7 +27,7 @@ from cloudpickle import cloudpickle  # type: ignore[import-untyped]
 from graft.errors import UsageError
 from graft.usercode.by_value import origins
 from graft.usercode.by_value.files import DIRECTORY, Header, target_of, write_task
-from graft.usercode.by_value.loading import restore_code, restore_lru_cache
+from graft.usercode.by_value.loading import restore_code, restore_decorated, restore_lru_cache
 from graft.values.registry import registered
 
 _LRU_CACHE: Final = type(functools.cache(len))
@@ -54,7 +54,7 @@ def store_task(task: Any, base: Path) -> str:
     roots = sorted({root for module in modules if (root := origins.extra_root(module, base))})
     python = sys.implementation.cache_tag
     digest.update(repr((python, roots)).encode())
-    target = target_of(digest.hexdigest(), re.sub(r"\W|^(?=[^A-Za-z_])", "_", name))
+    target = target_of(digest.hexdigest(), _identifier(name))
     header = Header(python, modules, roots, sorted(pickler.variables), hashlib.sha256(data).hexdigest())
     try:
         write_task(target, base, header, data)
@@ -62,6 +62,10 @@ def store_task(task: Any, base: Path) -> str:
         hint = "make the directory writable, or move the task to a module"
         raise UsageError(f"cannot store the task `{name}` in {base / DIRECTORY}: {error.strerror}", hint=hint) from None
     return target
+
+
+def _identifier(name: str) -> str:
+    return re.sub(r"\W|^(?=[^A-Za-z_])", "_", name)
 
 
 def _raw(data: Any) -> Any:
@@ -79,19 +83,33 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.captured: list[tuple[str, Mapping[str, Any]]] = []  # the variables of each copied function and class
         self._sources: dict[str, str] = {}
         self._classes: list[type] = []
+        self._callables: dict[int, Any] | None = (
+            None  # for an async flow: what it may call, by the `id` of the function
+        )
 
     def dump_task(self, task: Any) -> None:
         """Write a series of pickles that starts with the task, and ends with its classes and codecs.
 
         Subclasses and codecs are included although the task does not reference them, since its values may need them.
         """
+        self._callables = {} if getattr(task, "is_async", False) else None
         self.dump(task)
         codecs = {cls: codec for cls, codec in list(registered.items()) if origins.is_importable(cls)}
         self.dump(list(codecs.values()))
         for cls in self._classes:  # grows while iterating
             codecs |= {cls: registered[cls]} if cls in registered else {}
             self.dump((codecs.get(cls), list(filter(origins.is_current, type.__subclasses__(cls)))))
-        self.dump({"classes": list(self._classes), "codecs": codecs})
+        self.dump({"classes": list(self._classes), "codecs": codecs} | self._name_callables(task))
+
+    def _name_callables(self, task: Any) -> dict[str, Any]:
+        """Name the functions of an async flow, so that each is a target in the same file."""
+        if self._callables is None:
+            return {}
+        named: dict[str, Any] = {}
+        for value in dict.fromkeys((task, *self._callables.values())):
+            name = _identifier(value.__name__.strip("<>"))
+            named[name if name not in named else f"{name}_{len(named)}"] = value
+        return {"callables": named}
 
     def reducer_override(self, value: Any) -> Any:
         if issubclass(type(value), type | FunctionType):
@@ -102,6 +120,11 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
             if not origins.is_importable_module(value.__name__):
                 raise TypeError(f"workers cannot import the module {value.__name__}")
             self.modules.add(value.__name__)
+        elif self._callables is not None and hasattr(type(value), "with_options"):
+            if name := self._by_name(value):
+                return name
+            self._callables[id(value.function)] = value
+            return restore_decorated, (type(value), value.function, value.options())
         elif type(value).__module__.startswith("graft_dsl.") and "__graft_function__" in getattr(value, "__dict__", ()):
             return self._by_name(value) or (type(value), (value.__graft_function__, {}))  # the plan has its options
         elif isinstance(value, _LRU_CACHE):
@@ -122,6 +145,8 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.modules.add(module)
             if cloudpickle._should_pickle_by_reference(value) or (isinstance(value, type) and module == "builtins"):
                 return super().reducer_override(value)
+        if self._callables is not None and isinstance(value, FunctionType):
+            self._callables.setdefault(id(value), value)
         return self._class(value) if isinstance(value, type) else self._function(value)
 
     def _function(self, function: FunctionType) -> Any:

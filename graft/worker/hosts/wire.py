@@ -29,10 +29,12 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.added_nodes import MAX_ADDED_BYTES
 from graft.plan.artifacts import HASH, describes_stored_files
+from graft.plan.calls import is_function
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
-from graft.plan.spilled import decode_stored
+from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.state import MAX_STATE_BYTES, validate_update
+from graft.statuses import SUSPENDED
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Outcome
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT
@@ -272,8 +274,13 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
     if status == "succeeded":
         _check_success(outcome, assignment)
         return outcome
-    if outcome.value is not None or outcome.state is not None:
+    role = getattr(assignment.node.action, "role", "task")
+    if (outcome.value is not None and role == "task") or outcome.state is not None:
         raise ProtocolError("a result or state update for an unsuccessful attempt")
+    if outcome.value is not None:
+        _parse_json(outcome.value, INLINE_BYTES)
+    if (activation := outcome.adds if role == "flow" else None) is not None:
+        _parse_json(activation, MAX_ADDED_BYTES)
     if error is not None:
         error = attrs.evolve(
             _limit_causes(error),
@@ -283,9 +290,13 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
             node=assignment.path,
             attempt=assignment.attempt,
         )
-    elif status not in ("cancelled", "lost"):
+    elif status not in ("cancelled", "lost", SUSPENDED):
         raise ProtocolError(f"the status {status} without an error")
-    return Outcome(status, error=error, retry_after_ms=delay, artifacts=outcome.artifacts, lacks=outcome.lacks)
+    if status == SUSPENDED and activation is None:
+        raise ProtocolError("a suspension without an activation")
+    return Outcome(
+        status, outcome.value, error, delay, artifacts=outcome.artifacts, adds=activation, lacks=outcome.lacks
+    )
 
 
 def _check_success(outcome: Outcome, assignment: Assignment) -> None:
@@ -300,7 +311,7 @@ def _check_success(outcome: Outcome, assignment: Assignment) -> None:
     if len(outcome.source) > MAX_SOURCE_CHARS:
         raise ProtocolError("an oversized result source")
     if outcome.adds is not None:
-        if not assignment.node.expands:
+        if not (assignment.node.expands or is_function(assignment.node)):
             raise ProtocolError("nodes that the step may not add")
         _parse_json(outcome.adds, MAX_ADDED_BYTES)
 

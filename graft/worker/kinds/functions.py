@@ -24,6 +24,8 @@ from graft.usercode.path_prediction import (
     predict_returned_paths,
     predict_stored_paths,
 )
+from graft.usercode.secret import wrap_secrets
+from graft.values import Decoder
 from graft.worker.cache.retained_reads import forget_modules, start_observing, unload_if_outdated, watch_variables
 from graft.worker.cache.source_history import record_step
 from graft.worker.debugging.breakpoints import post_mortem
@@ -40,7 +42,7 @@ from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.process_state import guard_shared_state, hook_variables
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
-from graft.worker.python.typed_values import encode_typed, with_decoder
+from graft.worker.python.typed_values import encode_exact, encode_typed, with_decoder
 from graft.worker.results import StoredValue
 
 if TYPE_CHECKING:
@@ -82,7 +84,13 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
         if attempt.python_step is not None:
             attempt.resources.output_capture.detach(attempt.python_step)
         return await _run_isolated(attempt)  # this process cannot enter the run's directory
+    if action.role == "flow":
+        from graft.worker.kinds.async_flows import run_activation
+
+        return await run_activation(attempt, action)
     function = load_function(attempt, action)
+    if function.flow is not None:
+        raise StepFailure("python.TypeError", f"`{action.target}` is a flow, not a task", "name it with the key `flow`")
     resources, process_state, step = attempt.resources, attempt.resources.process_state, attempt.python_step
     assert step is not None
     if _needs_process(attempt, function):
@@ -168,6 +176,14 @@ async def _check_shutdown(processes: StepProcesses) -> None:
 
 async def unpack_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> Any:
     """Validate a return value, record any state update and added nodes, and return the step's result."""
+    if (action := attempt.assignment.node.action) and isinstance(action, PythonAction) and action.role == "call":
+        if isinstance(result, NodeResult) and (result.state or result.next_nodes or result.nodes):
+            raise StepFailure(
+                "output_schema", "a step of an async flow cannot update state or add nodes", "return them"
+            )
+        return await encode_exact(
+            attempt, result.data if isinstance(result, NodeResult) else result, pickle=action.pickle
+        )
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
     losses = handoff_losses(function, value, attempt.assignment.dataflow, attempt.assignment.base)
@@ -191,12 +207,23 @@ async def bind_arguments(
     constructed = constructed_arguments(function, attempt.assignment.dataflow, attempt.assignment.base)
     state = _shared_state(attempt, function)
     try:
-        bind = partial(function.bind, arguments, secret, state, constructed)
+        is_exact = action.role == "call" and function.config is None
+        bind = (
+            partial(_bind_exactly, arguments, secret)
+            if is_exact
+            else partial(function.bind, arguments, secret, state, constructed)
+        )
         bound = await with_decoder(attempt, [arguments, state], bind)
     except ArgumentProblem as problem:
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
     return bound, await make_context(attempt) if function.context is not None else None
+
+
+def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: Decoder | None) -> dict[str, Any]:
+    """Return the arguments that an async flow has passed. As in a plain call, annotations do not convert them."""
+    bound = {name: (decoder or Decoder()).decode(value) for name, value in arguments.items()}
+    return bound | {name: wrap_secrets(bound[name]) for name in secret}
 
 
 async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:

@@ -56,6 +56,8 @@ def capture_logging() -> Iterator[None]:
 
 
 def _dispatch(step: PythonStep, logger: logging.Logger, record: logging.LogRecord) -> None:
+    if step.is_muted:
+        return
     handlers = list(logger.handlers)
     while logger.propagate and logger.parent is not None:
         logger = logger.parent

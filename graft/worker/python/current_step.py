@@ -37,6 +37,7 @@ class PythonStep:
         self.is_called = False  # its module has been imported
         self.shares_host = False  # its function was called in a host with `hosts = "shared"`
         self.is_debugged = False
+        self.is_muted = False  # an async flow is replaying, so its output and log records are discarded
         self.is_finished = False  # the function has returned, or its thread was abandoned
         self.is_abandoned = False  # its thread was abandoned
         self.is_in_thread = False  # the function is currently running in a thread

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from types import TracebackType
+from types import FrameType, TracebackType
 
 from graft.errors import import_hint
 from graft.plan import ErrorRecord
@@ -124,11 +124,17 @@ def _hint(error: BaseException) -> str:
 
 def format_frames(traceback: TracebackType | None, base: Path) -> str:
     """Format the frames in user code, outermost first, plus the innermost frame unless it is Graft's."""
-    rows: list[tuple[str, int, str, bool]] = []
+    frames = []
     while traceback is not None:
-        code = traceback.tb_frame.f_code
-        rows.append((code.co_filename, traceback.tb_lineno, code.co_name, _is_user_code(code.co_filename)))
+        frames.append((traceback.tb_frame, traceback.tb_lineno))
         traceback = traceback.tb_next
+    return format_stack(frames, base)
+
+
+def format_stack(frames: list[tuple[FrameType, int]], base: Path) -> str:
+    """Format frames with their line numbers like `format_frames`."""
+    codes = ((frame.f_code, line_number) for frame, line_number in frames)
+    rows = [(code.co_filename, line, code.co_name, _is_user_code(code.co_filename)) for code, line in codes]
     shown = [row for index, row in enumerate(rows) if row[3] or (index == len(rows) - 1 and not _is_graft_code(row[0]))]
     lines = []
     for file, line_number, name, _ in shown[-MAX_FRAMES:]:

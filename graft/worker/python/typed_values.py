@@ -22,6 +22,7 @@ from graft.usercode.by_value.run_copies import copy_for_run
 from graft.usercode.importer import import_module
 from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
+from graft.values.encoding import JSON_SCALARS
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
 from graft.worker.failures import StepFailure
@@ -54,7 +55,7 @@ async def encode_typed(
         hint = "upgrade every member, so that the cluster supports typed values"
         raise StepFailure("output_schema", f"{subject} is not JSON serializable", hint)
     mapped = assignment.dataflow.mapped
-    encoder = Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt))
+    encoder = make_encoder(attempt, pickle=pickle)
     try:
         stored = await _in_thread(attempt, lambda: encoder.list_items(encoder.encode(value), mapped))
     except CodecError as error:
@@ -120,26 +121,59 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
     """Call `use` with a decoder, or with None if `inputs` have no tags. Raises StepFailure."""
     if not has_tags(inputs):
         return use(None)
-    assignment = attempt.assignment
-    importer = cache(partial(_import, assignment.base))
-    decoder = Decoder(attempt.payloads, pickle=assignment.dataflow.allows_pickle, importer=importer)
-    decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
-    if is_by_value(own := getattr(assignment.node.action, "target", "")):
-        decoder.prefer(decoder.task_classes(own))
+    is_call = getattr(attempt.assignment.node.action, "role", "") == "call"  # its flow has written its arguments
+    decoder = make_decoder(attempt, pickle=is_call or attempt.assignment.dataflow.allows_pickle)
     try:
         return await _in_thread(attempt, lambda: use(decoder))
     except CodecError as error:
         raise StepFailure("python.TypeError", error.message, error.hint or "") from None
 
 
-def _import(base: Path, name: str) -> Any:
+def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
+    """Return a decoder for use in a thread."""
+    assignment = attempt.assignment
+    importer = cache(partial(_import, attempt.resources.trio_token, assignment.base))
+    decoder = Decoder(attempt.payloads, pickle=pickle, importer=importer)
+    decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
+    if is_by_value(own := getattr(assignment.node.action, "target", "")):
+        decoder.prefer(decoder.task_classes(own))
+    return decoder
+
+
+def make_encoder(attempt: RunningAttempt, *, pickle: bool) -> Encoder:
+    return Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt))
+
+
+def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
+    """Return the stored form from which a value comes back with all its types. Raises CodecError."""
+    try:
+        return value if type(value) in JSON_SCALARS else encoder().exact(value)
+    except RecursionError:
+        raise CodecError("contains itself or is nested too deeply") from None
+
+
+async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> Any:
+    """Return a result for an async flow, or of one, as a `StoredValue` or as JSON. Raises StepFailure."""
+    if is_json(value):
+        return value
+    try:
+        return StoredValue(
+            await _in_thread(attempt, partial(exact_value, value, partial(make_encoder, attempt, pickle=pickle)))
+        )
+    except CodecError as error:
+        raise StepFailure("output_schema", f"the result{error.path} {error.message}", error.hint or "") from None
+    except StorageError as error:
+        raise storage_failure(attempt.assignment.node, error) from None
+
+
+def _import(token: trio.lowlevel.TrioToken, base: Path, name: str) -> Any:
     """Import a module from a decoding thread. Switching between flows' directories is left to the event loop."""
     top = name.partition(".")[0]
     loaded = getattr(sys.modules.get(name), "__file__", None)
     is_local = (base / top).is_dir() or (base / f"{top}.py").is_file()
     if not is_local or (loaded and loaded.startswith(str(base.resolve() / top))):
         return importlib.import_module(name)
-    return trio.from_thread.run_sync(import_module, name, name, base)
+    return trio.from_thread.run_sync(import_module, name, name, base, trio_token=token)
 
 
 async def _in_thread(attempt: RunningAttempt, function: Callable[[], T]) -> T:

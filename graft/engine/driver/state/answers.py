@@ -12,6 +12,7 @@ from graft.api.validation import validate_values
 from graft.errors import Denied, InvalidParams, UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import WaitAction
+from graft.plan.calls import is_async
 from graft.plan.types import problems, render_type
 
 MAX_QUESTION: Final = 4000  # characters
@@ -83,7 +84,7 @@ def check_signal(plan: Plan, name: str, value: Any) -> None:
     """Raise UsageError unless some node waits for the signal and every such node accepts `value`."""
     waits = list(_waits(plan))
     listening = [node for node, signal in waits if signal == name]
-    if not listening:
+    if not listening and not any(map(is_async, plan.blocks)):  # an async flow names its signals as it runs
         known = ", ".join(sorted({signal for _, signal in waits}))
         hint = f"it waits for {known}" if known else "it waits for no signal"
         raise UsageError(f"no node of the flow {plan.name} waits for the signal {name[:80]}", hint=hint)

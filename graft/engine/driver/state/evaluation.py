@@ -156,7 +156,9 @@ class Decider:
         run, scope, ordinal = effect.key
         iterations = self._values.scope(run, scope).created  # read first: in a thread, the loop may advance meanwhile
         hidden = lookup.secrets()
-        programs = self._loading_programs(self._values.plan_in(self._values.scope(run, scope)), redacts=bool(hidden))
+        programs = self._loading_programs(
+            self._values.plan_of(self._values.scope(run, scope), ordinal), redacts=bool(hidden)
+        )
         try:
             decision = self._decide(effect, lookup, block, node, programs)
             decision = self._spill(redact_decision(decision, hidden) if hidden else decision)

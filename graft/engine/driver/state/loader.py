@@ -66,9 +66,11 @@ class Loader:
             for number in range(len(record.previous_plans) + 1):
                 if record.plan_at(number) not in state.plans:
                     self._engine.load_plan(self._view.plan_of(record, number))
-            for scope in state.scopes_of_run(run) if record.added else ():
-                if scope.added:
+            for scope in state.scopes_of_run(run):
+                if scope.added or (scope.template and scope.no not in state.added.get(run, ())):
                     self._engine.load_added(scope, self._view.added_plan(run, scope.no))
+                if scope.history is not None and scope.no not in state.journals.get(run, ()):
+                    self._engine.load_journal(scope, self._view.read_journal(scope))
 
     def _load_id(self, key: bytes) -> None:
         data = self._view.get("keys", key)

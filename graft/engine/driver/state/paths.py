@@ -45,6 +45,8 @@ class PathSource(Protocol):
 
     def items(self, run: int, scope: int, /) -> NamedItems: ...
 
+    def call_name(self, run: int, scope: int, ordinal: int, /) -> str: ...
+
 
 class Paths:
     """A converter between step keys and paths, for any run that `values` can read."""
@@ -64,7 +66,14 @@ class Paths:
             return _item_path(prefix, self._item_names(record), ordinal)
         if record.kind == "loop":
             return f"{prefix}[{ordinal}]"
-        nodes = self._values.graph(record).nodes
+        graph = self._values.graph(record)
+        if graph.journal is not None and (record.of != NONE or ordinal >= len(graph.static.nodes)):
+            named = graph.journal.calls.get(ordinal)
+            name = (
+                named.name if named else self._values.call_name(run, scope if record.of == NONE else record.of, ordinal)
+            )
+            return prefix + name + (SUFFIX if record.of != NONE else "")
+        nodes = graph.nodes
         if ordinal >= len(nodes):  # an upgrade added nodes since the scope was cached
             record = self._values.scope(run, scope)
             self._prefixes.put((run, scope), (prefix, record))
@@ -152,9 +161,13 @@ class Paths:
         record = self._values.scope(run, scope)
         if record.node != NONE:
             return None  # items have indexes, not names
-        ordinals = self._values.graph(record).ordinals
+        graph = self._values.graph(record)
+        ordinals = graph.ordinals
         if name in ordinals:
             return (run, scope, ordinals[name])
+        called = name if record.of == NONE else name.removesuffix(SUFFIX)
+        if graph.journal is not None and called in graph.journal.ordinals:
+            return (run, scope, graph.journal.ordinals[called])
         node = ordinals.get(name.removesuffix(SUFFIX))
         if is_indexed and node is not None:  # a failed map undoes its own items
             mapped = self._values.step(run, scope, node)

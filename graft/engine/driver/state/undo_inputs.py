@@ -33,6 +33,7 @@ from graft.errors import AbsentValue, ExpressionError, RunConflict
 from graft.ids import StepKey
 from graft.plan import Node, Param, Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.plan.calls import ARGUMENTS
 from graft.plan.spilled import decode_stored, fingerprint
 from graft.worker.inputs import names_read
 
@@ -292,7 +293,9 @@ def _variables(node: Node, *, own: bool = False) -> set[str]:
     if node.undo is None:
         return set()
     names = names_read(evolve(node.undo, for_each=node.for_each, repeat=node.repeat))
-    return {name for name in names if name not in ("run", "state") and name.startswith(f"{node.name}.") == own}
+    return {
+        name for name in names if name not in ("run", "state", ARGUMENTS) and name.startswith(f"{node.name}.") == own
+    }
 
 
 def _inherit_again(undo: Node, before: Node, now: Node) -> Node:

@@ -17,14 +17,17 @@ import attrs
 from graft.engine import Engine
 from graft.engine.driver.state import secret_params
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.call_arguments import CallArguments
 from graft.engine.driver.state.map_items import MapItems
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.graph import BlockGraph, PlanGraph, Role
+from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO_INPUTS, Run, Scope, Step, value_key
 from graft.errors import AbsentValue
 from graft.namespaces import unqualified
 from graft.plan import Block, ErrorRecord, Param
+from graft.plan.calls import ARGUMENTS
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
 from graft.plan.tags import escape_input, wrap
@@ -41,12 +44,14 @@ class Values:
         self._engine = engine
         self._view = view
         self.paths = Paths(self)
+        self.arguments = CallArguments(view)
         self.cipher = SecretCipher()  # cannot encrypt until a key is configured
         self._items = LruCache[tuple[int, int, int], MapItems](CACHED_MAPS)
 
     def clear(self) -> None:
         """Clear the cache after the state was replaced."""
         self._items.clear()
+        self.arguments.clear()
 
     def lookup(self, run: int, scope: int, ordinal: int, key: str = "") -> Lookup:
         """Return the variables of a step whose idempotency key is `key`.
@@ -95,7 +100,23 @@ class Values:
         state = self._engine.state
         live = state.runs.get(scope.run)  # fast path: called several times per attempt
         plan = None if live is None or scope.source or live.previous_plans else state.plans.get(live.plan)
-        return (self.plan_in(scope) if plan is None else plan).blocks[scope.block]
+        graph = (self.plan_in(scope) if plan is None else plan).blocks[scope.block]
+        if not graph.is_async or (journal := self.journal(scope)) is None:
+            return graph
+        return journal.graph(graph) if scope.of == NONE else journal.undo_graph(graph)
+
+    def journal(self, scope: Scope) -> Journal | None:
+        """Return the journal of the async flow that a scope runs or undoes."""
+        no = scope.no if scope.of == NONE else scope.of
+        return self._engine.state.journals.get(scope.run, {}).get(no) or self._view.journal(scope.run, no)
+
+    def plan_of(self, scope: Scope, ordinal: int) -> PlanGraph:
+        """Return the plan that defines a step's node, which for a call or its undo is the call's template."""
+        journal = self.graph(scope).journal
+        return journal.template(ordinal) if journal and ordinal in journal.calls else self.plan_in(scope)
+
+    def call_name(self, run: int, scope: int, ordinal: int) -> str:
+        return self._view.call_name(run, scope, ordinal)
 
     def items(self, run: int, scope: int) -> MapItems:
         key = (run, scope, self.scope(run, scope).items)  # a retry may reuse the scope for other items
@@ -250,6 +271,8 @@ class Lookup:
             return self._node(head, attribute)
         if head == "params":
             return self._params()
+        if head == ARGUMENTS:
+            return self._values.arguments.read(self._run, self._scope, self._ordinal)
         if head == "run":
             return self._values.run_table(self._run, self._flow_scope().no)
         if head == "state" and self._values.graph(flow := self._flow_scope()).block.state:
@@ -266,7 +289,7 @@ class Lookup:
 
     def block(self, index: int) -> Block:
         """Return a block of the step's plan."""
-        return self._values.plan_in(self._values.scope(self._run, self._scope)).blocks[index].block
+        return self._values.plan_of(self._values.scope(self._run, self._scope), self._ordinal).blocks[index].block
 
     def _flow_scope(self) -> Scope:
         no = self._scope

@@ -12,9 +12,11 @@ import msgspec
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Change, Happened, HistoryEvent, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
+from graft.engine.journal import Journal, decode_call, read_rows, template_graph
 from graft.engine.records import (
     ADDED,
     ARTIFACTS,
+    CALL,
     DROPPED,
     ITEMS,
     LOG_CHUNK,
@@ -42,6 +44,7 @@ from graft.engine.records import (
     run_key,
     scope_key,
     step_key,
+    template_key,
     value_key,
 )
 from graft.engine.registries.cache import KEY_BYTES, CachedResult, decode_result
@@ -98,6 +101,7 @@ class StateView:
         self._overlay = overlay
         self._plans = LruCache[str, PlanGraph](CACHED_PLANS)
         self._added = LruCache[tuple[int, int], PlanGraph](CACHED_PLANS)
+        self._journals = LruCache[tuple[int, int, int], Journal](CACHED_PLANS)  # by run, scope and epoch
 
     def get(self, table: str, key: bytes) -> bytes | None:
         if self._overlay is not None:
@@ -328,12 +332,36 @@ class StateView:
     def added_plan(self, run: int, scope: int) -> PlanGraph:
         """Return the plan that a step added for `scope`. Raises StoreCorrupt if it is missing."""
         graph = self._added.get((run, scope))
+        if graph is None and (record := self.scope(run, scope) or self.dropped_scope(run, scope)) and record.template:
+            return template_graph(self._value(template_key(run, record.template)))
         if graph is None:
             data = self.get("values", value_key(run, scope, NONE, ADDED))
             if data is None:
                 raise missing_error(f"a plan added by a step of run {run}")
             graph = self._added.put((run, scope), added_graph(data))
         return graph
+
+    def journal(self, run: int, no: int) -> Journal | None:
+        """Return the journal of an async flow's scope as it is now, or None if the flow has not started."""
+        scope = self.scope(run, no) or self.dropped_scope(run, no)
+        if scope is None or scope.history is None:
+            return None
+        key = (run, no, scope.history.epoch)
+        return self._journals.put(key, self.read_journal(scope, self._journals.get(key)))
+
+    def read_journal(self, scope: Scope, known: Journal | None = None) -> Journal:
+        """Read a scope's journal, or the rows that a `known` part of it lacks."""
+        assert scope.history is not None
+        return read_rows(known or Journal(scope.history.first), self._value, scope.run, scope.no, scope.history)
+
+    def call_name(self, run: int, scope: int, ordinal: int) -> str:
+        """Return the name of a call's step, even if its flow has restarted since."""
+        return decode_call(self._value(value_key(run, scope, ordinal, CALL))).name
+
+    def _value(self, key: bytes) -> bytes:
+        if (data := self.get("values", key)) is None:
+            raise missing_error(f"a part of the history of run {int.from_bytes(key[:8], 'big')}")
+        return data
 
     def cache_plan(self, graph: PlanGraph) -> None:
         """Cache a locally compiled plan to avoid decoding it."""

@@ -1,0 +1,726 @@
+"""One execution of an async flow's function: the coroutine, and its position in the journal.
+
+Events are delivered one at a time, and the loop runs until it is idle after each. So the coroutine cannot tell how
+they were batched, or whether it is live or replaying. The calls that it makes are *unrecorded* until the journal lists
+them, and an activation reports whichever are unrecorded when it reaches the end of the journal. That one rule covers
+the first execution, a replay, and an activation whose outcome was lost.
+
+A recorded call is matched by its name and arguments, and only among equal ones by its branch and order. Numbering
+calls would exchange results whenever branches start in another order, as they do when a flow iterates over a set.
+
+The replay has diverged if the journal has a call that the function has not made, or if the function does something new
+in response to an event that an earlier activation has already handled. Nothing is recorded then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import math
+import os
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import Context
+from hashlib import blake2b
+from itertools import count, islice
+from random import Random
+from types import FrameType
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
+
+import msgspec
+from attrs import define
+
+import graft.flow_runtime as flow_runtime
+from graft.async_flows import scopes, steps
+from graft.async_flows.exceptions import StepFailed, chain_of, from_record, origin_of, rebuild_exception, with_origin
+from graft.async_flows.guards import guarding
+from graft.async_flows.loop import FlowLoop, StepWaiter, Task
+from graft.errors import GraftError
+from graft.plan.calls import (
+    MAX_BATCH,
+    MAX_BATCH_BYTES,
+    MAX_CALLS,
+    MAX_TEXT,
+    WARNING_CALLS,
+    Activation,
+    Call,
+    JournalPage,
+    NewCall,
+    PageEntry,
+)
+from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.tags import displayed
+from graft.statuses import CANCELLED_BY_FLOW, NO_ANSWER
+from graft.usercode.by_value.files import without_digests
+from graft.usercode.source_tracking import is_project_code
+from graft.values import CodecError, Decoder
+
+MAX_SUMMARY: Final = 100  # characters
+MAX_EDGES: Final = 200  # drawn into one call
+DRAIN_ROUNDS: Final = 20
+_PACKAGES: Final = ("graft", "graft_dsl", "asyncio", "contextlib")
+_encode: Final = msgspec.json.Encoder().encode
+_canonical: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+class StepSpec(Protocol):
+    """A step as the flow wrote it (`graft_dsl.python.calls`)."""
+
+    name: str
+    arguments: dict[str, Any]
+    duration: Any  # of a plain sleep, or else None
+
+    @property
+    def allows_pickle(self) -> bool: ...
+
+    def identity(self) -> str: ...
+
+    def summary(self) -> str: ...
+
+    def add_undo(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]: ...
+
+    def bind_param(self, argument: str, param: str) -> None: ...
+
+    def restore(self, value: Any, decoder: Decoder) -> Any: ...
+
+
+class Services(Protocol):
+    """What an execution needs from the process that runs it. Each activation may bring its own."""
+
+    def new_seed(self) -> int: ...
+
+    def bind_params(self) -> dict[str, Any]:
+        """Return the arguments of the flow's function."""
+
+    def secret_param(self, value: Any) -> str | None:
+        """Return the name of the secret param that has this value, if one does."""
+
+    def encode(self, value: Any, allows_pickle: bool) -> Any:
+        """Return the exact stored form of a value. Raises CodecError."""
+
+    def pack(self, table: dict[str, Any]) -> bytes:
+        """Return a table of stored values as JSON of a size that can be recorded."""
+
+    def load(self, stored: Any) -> Any:
+        """Return a stored value without references to spilled values."""
+
+    def decoder(self, allows_pickle: bool) -> Decoder: ...
+
+    def template(self, spec: Any) -> bytes:
+        """Compile a step to its template. Raises GraftError."""
+
+    def set_replaying(self, is_replaying: bool) -> None:
+        """Discard the flow's output, or stop doing so."""
+
+    def warn(self, text: str) -> None: ...
+
+
+class FlowError(GraftError):
+    """A flow has done something that an async flow cannot do. It fails, even if it catches this exception."""
+
+
+class Diverged(GraftError):
+    """A replay does not match the journal."""
+
+
+class Restart(BaseException):
+    """Raised by `graft.restart`. `args[0]` is a table of stored params."""
+
+
+class CallOutcome(NamedTuple):
+    ordinal: int
+    value: Any = None
+    error: BaseException | None = None
+    is_cancelled: bool = False
+    is_irrevocable: bool = False
+
+
+@define(eq=False)
+class PendingCall:
+    """A call that has not finished. It is awaited through `waiter`, unless it is the `timer` of a callback."""
+
+    spec: Any
+    stored: dict[str, Any]  # its arguments, until it is recorded
+    line: str
+    record: Call | None = None
+    number: int = 0  # in the order of starting
+    ordinal: int = 0  # once it is recorded
+    path: str = ""
+    cancelled_at: int = 0
+    waiter: StepWaiter | None = None
+    timer: asyncio.TimerHandle | None = None
+
+    def describe(self) -> str:
+        assert self.record is not None
+        return describe_call(self.record)
+
+
+def describe_call(call: Call) -> str:
+    return f"{call.name}({call.summary}) at {call.line}"
+
+
+class Report(NamedTuple):
+    """The result of an activation. Unless it is suspended, the function has returned `value` or raised `error`."""
+
+    status: str  # suspended | succeeded | failed | cancelled
+    activation: Activation
+    value: Any = None
+    error: BaseException | None = None
+
+
+class Execution(FlowLoop):
+    """A coroutine of the flow function `function`. Its methods block, and must not be called concurrently.
+
+    Call `close` instead of dropping it. Otherwise the garbage collector would run the function's `finally` blocks outside
+    the flow, where calling a task runs its code. Until then it is immortal, even while the interpreter exits.
+
+    Attributes:
+        consumed: The number of journal entries that it has read.
+        busy_since: The monotonic time at which user code last started to run, or None while it is not running.
+    """
+
+    def __init__(
+        self, function: Callable[..., Coroutine[Any, Any, Any]], page: JournalPage, services: Services, context: Context
+    ) -> None:
+        self.seed = page.seed or services.new_seed()
+        super().__init__(self.seed)
+        self.rng, self.started_at = Random(self.seed), 0
+        self.epoch, self.identity, self.consumed = page.epoch, page.identity, 0
+        self.secrets: dict[str, Any] = {}  # declared by `graft.secret`
+        self.busy_since: float | None = None
+        self.cancelled_at = 0  # the position of the latest cancellation of a call
+        self._function, self._services, self._context = function, services, context
+        self._position = self._seen = 0
+        self._root = scopes.CancelScope()
+        self._main: Task | None = None
+        self._overrides: dict[str, Any] = {}
+        self._ended_at = 0  # the position at which the last task finished
+        self._fatal: BaseException | None = None
+        self.allows_pickle = False  # it has called a task that may return pickles
+        self._numbers, self._started = count(1), 0
+        self._nurseries = count(1)
+        self._unawaited: dict[int, tuple[str, str, int]] = {}  # name, line, and `cancellations` when it was created
+        self._dropped: list[int] = []
+        self._new_timers: list[PendingCall] = []
+        self._timers: dict[int, PendingCall] = {}  # by the `id` of their handle
+        self._unrecorded: dict[int, PendingCall] = {}  # by number
+        self._candidates: dict[
+            tuple[str, int], dict[int, dict[int, PendingCall]]
+        ] = {}  # by identity, branch and number
+        self._recorded: dict[int, PendingCall] = {}  # by ordinal
+        self._cancels: dict[int, int] = {}  # not recorded yet: positions by ordinal
+        self._templates: set[int] = set()
+        context.run(flow_runtime.running.set, self)
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(self))
+
+    def can_continue(self, page: JournalPage) -> bool:
+        """Return whether a page is from the journal that this has been reading."""
+        return (self.epoch, self.identity) == (page.epoch, page.identity) and page.seed in (0, self.seed)
+
+    # Activations
+
+    def activate(self, page: JournalPage, services: Services) -> Report:
+        """Read a page, and report what the function does next.
+
+        Raises Diverged, after which it must be closed, and the errors of `services`, after which it can continue.
+        """
+        self._services, self._seen = services, page.seen
+        if page.start <= self.consumed:
+            with self.running():
+                for entry in page.entries[self.consumed - page.start :]:
+                    self._read(entry)
+                    self.consumed += 1
+        if self.consumed < page.length:
+            return Report("suspended", Activation(self.epoch, self.consumed, needs_page=True))
+        services.set_replaying(False)
+        if not page.is_rewound:
+            self._check_nothing_is_new()
+        if not self._ended_at:
+            try:
+                return Report("suspended", self._suspension())
+            except GraftError as error:
+                self._fatal = error
+        return self._final_report()
+
+    def _read(self, entry: PageEntry) -> None:
+        if entry.kind == "call":
+            self._match(entry)
+        elif entry.kind == "cancel":
+            call = self._recorded.get(entry.ordinal)
+            if call is not None and call.timer is not None and call.cancelled_at:
+                del self._recorded[entry.ordinal]
+            if self._cancels.pop(entry.ordinal, None) is None:
+                subject = "a call" if call is None else call.describe()
+                raise self._diverged(f"it cancelled {subject}", "it does not cancel that")
+        elif self._ended_at:
+            self._position += 1
+        else:
+            event = self._prepare(entry)  # it may fail, so nothing has changed yet
+            self._position += 1
+            self._services.set_replaying(self._position <= self._seen)
+            self.now = max(self.now, (entry.number - self.started_at) / 1000)
+            self._context.run(event)
+            self._context.run(self._run_until_idle)
+
+    def _prepare(self, entry: PageEntry) -> Callable[[], object]:
+        """Decode an event, and return the function that delivers it."""
+        if entry.kind == "stop":
+            return self._stop
+        if entry.kind == "start":
+            tables = self._services.load(entry.value)
+            params = self._services.bind_params()
+            for table in tables:
+                params |= {name: self._services.decoder(False).decode(value) for name, value in table.items()}
+            self._overrides, self.started_at = tables[-1] if tables else {}, entry.number
+            return lambda: self._start(params)
+        call = self._recorded.get(entry.ordinal)
+        if call is None:  # a timer that fired as it was cancelled
+            return lambda: None
+        outcome = None if call.timer else self._outcome(call, entry)
+        return lambda: self._finish(call, outcome)
+
+    def _outcome(self, call: PendingCall, entry: PageEntry) -> CallOutcome:
+        decoder, error = self._services.decoder(self.allows_pickle), None
+        if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
+            try:
+                value = call.spec.restore(self._services.load(entry.value), decoder)
+                return CallOutcome(entry.ordinal, value, is_irrevocable=entry.is_irrevocable)
+            except ValueError as mismatch:  # such as a signal that arrived before its type was known
+                error = StepFailed("output_schema", str(mismatch), step=call.path)
+        elif call.cancelled_at and entry.status in ("succeeded", "cancelled", "skipped"):
+            return CallOutcome(entry.ordinal, is_cancelled=True)
+        elif entry.status == "skipped" and entry.reason == NO_ANSWER:
+            return CallOutcome(entry.ordinal)
+        elif entry.status == "cancelled" and entry.reason == CANCELLED_BY_FLOW:
+            raise self._diverged(f"it cancelled {call.describe()}", "it does not cancel that")
+        elif entry.error is None or entry.status in ("cancelled", "skipped"):
+            error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
+        raised = error or (entry.value and rebuild_exception(entry.value, decoder)) or from_record(entry.error)  # type: ignore[arg-type]
+        return CallOutcome(entry.ordinal, error=with_origin(raised, self._position + 1, entry.error))
+
+    def _start(self, params: dict[str, Any]) -> None:
+        async def main() -> Any:
+            with self._root:
+                return await self._function(**params)
+
+        self._main = self.start_task(main())
+        self._main.add_done_callback(self._wind_down)
+
+    def _stop(self) -> None:
+        self.cancelled_at = self._position
+        self._root.cancel()
+
+    def _finish(self, call: PendingCall, outcome: CallOutcome | None) -> None:
+        del self._recorded[call.ordinal]
+        if call.waiter is not None:
+            call.waiter.set_result(outcome)
+        elif call.timer is not None and self._timers.pop(id(call.timer), None):
+            self.now = max(self.now, call.timer.when())
+            self.schedule(call.timer)
+        if call.timer is None and call.record is not None and call.record.sleep_ms and not call.cancelled_at:
+            self.now = max(self.now, call.stored.get("until", 0))
+
+    def _run_until_idle(self) -> None:
+        self.busy_since = time.monotonic()
+        try:
+            with guarding(self):
+                while self._fatal is None and (self.run_once() or self._start_timers() or self._close_generators()):
+                    pass
+        finally:
+            self.busy_since = None
+        if self._fatal is None and (self.tasks or not self._has_raised()):
+            self._fatal = self._find_unawaited(self._dropped if self.tasks else self._unawaited)
+        self._dropped.clear()
+        if self._fatal is None and self.tasks and not self._has_live_call():
+            hint = "it waits for an event, a lock or a queue that no step or timer can release"
+            self._fatal = FlowError(f"the flow is deadlocked at {self._waiting_lines()}", hint=hint)
+        if self._fatal is not None or not self.tasks:
+            self._ended_at = self._position
+
+    def _has_live_call(self) -> bool:
+        return any(
+            call.timer is None or not call.cancelled_at
+            for calls in (self._unrecorded, self._recorded)
+            for call in calls.values()
+        )
+
+    # The end of the function
+
+    def _wind_down(self, main: Task) -> None:
+        """Cancel the tasks that outlive the function, so that no step does."""
+        if self.is_draining:
+            return
+        is_success = not self._has_raised() and not self._root.cancel_called
+        for task in [task for task in self.tasks.values() if task is not main]:
+            if is_success and not task.is_observed and self._fatal is None:
+                problem = f"the flow returned while the task that it created at {task.line} was still running"
+                self._fatal = FlowError(problem, hint="await the task or cancel it, or use `graft.open_nursery()`")
+        for task in [task for task in self.tasks.values() if task.scope is None and not task.cancelling()]:
+            task.cancel()
+
+    def _close_generators(self) -> bool:
+        """Start closing an async generator that the function has abandoned, once nothing else runs."""
+        while self.generators and not self.tasks:
+            generator: Any = self.generators.pop()
+            if generator.ag_frame is not None:
+                self.start_task(_close(generator))
+                return True
+        return False
+
+    def _has_raised(self) -> bool:
+        main = self._main
+        return main is not None and main.done() and (main.cancelled() or main.exception() is not None)
+
+    def _final_report(self) -> Report:
+        assert self._main is not None
+        activation, error, value = Activation(self.epoch, self.consumed, seed=self.seed), self._fatal, None
+        if error is None:
+            try:
+                value = self._main.result()
+            except BaseException as raised:
+                error = raised
+        restart = _restart_in(error)
+        if error is None or restart is not None:
+            error = next((task.exception() for task in self.unobserved if not task.is_observed), None)
+        if error is not None:
+            origins = (origin.position for cause in chain_of(error) if (origin := origin_of(cause)) and origin.position)
+            return Report("failed", msgspec.structs.replace(activation, failed_at=min(origins, default=0)), error=error)
+        if self._root.cancelled_caught:
+            return Report("cancelled", activation)
+        if restart is not None:
+            return Report("succeeded", msgspec.structs.replace(activation, restarts=True), restart.args[0])
+        return Report("succeeded", activation, value)
+
+    def encode_params(self, params: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the stored params for a restart."""
+        code = self._function.__code__
+        if unknown := params.keys() - code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]:
+            self.refuse(f"the flow has no param `{min(unknown)}`", "pass `graft.restart` only the flow's params")
+        changed = {name: value for name, value in params.items() if self._services.secret_param(value) != name}
+        return self._overrides | {name: self._store(name, value) for name, value in changed.items()}
+
+    def close(self) -> None:
+        """Unwind the coroutine. Its steps raise a cancellation instead of starting, and its output is discarded."""
+        self.is_draining = True
+        self._services.set_replaying(True)
+        with self.running(), guarding(self):
+            for _ in range(DRAIN_ROUNDS):
+                for task in list(self.tasks.values()):
+                    self._context.run(task.cancel)
+                for _ in range(DRAIN_ROUNDS):
+                    if not (self._context.run(self.run_once) or self._context.run(self._close_generators)):
+                        break
+                if not self.tasks:
+                    self.release()
+                    return
+
+    def release(self) -> None:
+        """Let an execution without tasks be freed."""
+        assert not self.tasks, "its `finally` blocks would run outside the flow"
+        self._main = self._fatal = None
+        ctypes.pythonapi.Py_DecRef(ctypes.py_object(self))
+
+    def abort(self, error: BaseException) -> None:
+        """Stop the running activation after its current callback. Any thread may call this."""
+        self._fatal = error
+
+    # Calls
+
+    @contextmanager
+    def _serving(self) -> Iterator[None]:
+        """Exempt Graft's own work from the guards and from the time limit."""
+        was_busy, self.busy_since = self.busy_since, None
+        started_at = time.monotonic()
+        try:
+            with guarding(None):
+                yield
+        finally:
+            self.busy_since = was_busy and was_busy + time.monotonic() - started_at
+
+    def step(self, spec: StepSpec) -> steps.Step:
+        """Return the awaitable for a call. Raises TypeError if an argument cannot be stored."""
+        call = PendingCall(spec, {}, self.user_line())
+        self.allows_pickle |= spec.allows_pickle
+        if spec.duration is not None:
+            call.stored["seconds"] = scopes.to_seconds(spec.duration)
+        self.add_arguments(call, spec.arguments)
+        return steps.Step(self, call)
+
+    def map(self, name: str, items: Mapping[Any, steps.Step], is_dict: bool, options: Mapping[str, Any]) -> steps.Map:
+        return steps.Map(self, name, items, is_dict, options)
+
+    def add_arguments(self, call: PendingCall, arguments: dict[str, Any]) -> None:
+        for name, value in list(arguments.items()):
+            if (param := self._services.secret_param(value)) is not None:
+                call.spec.bind_param(name, param)
+            elif not self.is_draining:
+                call.stored[name] = self._store(name, value, f" of `{call.spec.name}`")
+
+    def _store(self, name: str, value: Any, owner: str = "") -> Any:
+        if isinstance(value, steps._Awaitable):
+            value._unawaited()
+        try:
+            with self._serving():
+                return self._services.encode(value, self.allows_pickle)
+        except CodecError as error:
+            self.refuse(f"the argument `{name}{error.path}`{owner} {error.message}", error.hint or "")
+
+    def start_call(self, call: PendingCall, task: Task | None) -> None:
+        if self.is_draining:
+            return
+        self._started = call.number = self._started + 1
+        if self._started > MAX_CALLS:
+            self.refuse(f"the flow has made more than {MAX_CALLS:,} calls", "call `graft.restart()` now and then")
+        if self._started == WARNING_CALLS and self._position > self._seen:
+            self._services.warn(
+                f"the flow has made {WARNING_CALLS:,} of at most {MAX_CALLS:,} calls; see `graft.restart`"
+            )
+        call.record = record = self._describe(call, task)
+        self._unrecorded[call.number] = call
+        self._candidates.setdefault((record.name, record.digest), {}).setdefault(record.branch, {})[call.number] = call
+
+    def _describe(self, call: PendingCall, task: Task | None) -> Call:
+        name, identity, sleep_ms = call.spec if call.timer else call.spec.name, "", 0
+        if call.timer or call.spec.duration is not None:
+            sleep_ms = min(MAX_DURATION_MS, max(0, math.ceil(round(call.stored["seconds"] * 1000, 3))))
+            call.stored = {"until": self.now + sleep_ms / 1000}
+            data, summary = b"%d" % sleep_ms, f"{sleep_ms / 1000:g}"
+        else:
+            identity = call.spec.identity()
+            data = _canonical(call.stored)
+            data = without_digests(data.decode()).encode() if b"by_value_" in data else data
+            summary = _summarize(call.stored, len(data)) or call.spec.summary()
+        return Call(
+            name,
+            digest_of(identity.encode(errors="replace") + data),
+            0,
+            self._position,
+            0 if task is None else task.number,
+            call.line[-MAX_TEXT:],
+            "" if task is None else task.nursery[:MAX_TEXT],
+            () if task is None else tuple(islice(task.frontier, MAX_EDGES)),
+            sleep_ms,
+            call.timer is not None,
+            summary[:MAX_SUMMARY].encode(errors="replace").decode(),
+        )
+
+    def cancel_call(self, call: PendingCall) -> None:
+        if not call.cancelled_at:
+            call.cancelled_at = self.cancelled_at = self._position
+            if call.ordinal:
+                self._cancels[call.ordinal] = self._position
+
+    def _match(self, entry: PageEntry) -> None:
+        recorded = entry.call
+        assert recorded is not None
+        branches = self._candidates.get(identity := (recorded.name, recorded.digest))
+        if not branches:
+            raise self._diverged(f"it called {describe_call(recorded)}", self._describe_instead(recorded))
+        branch = recorded.branch if recorded.branch in branches else next(iter(branches))
+        call = branches[branch].pop(next(iter(branches[branch])))
+        if not branches[branch]:
+            del branches[branch]
+        if not branches:
+            del self._candidates[identity]
+        del self._unrecorded[call.number]
+        call.ordinal, call.path, self._recorded[entry.ordinal] = entry.ordinal, entry.path, call
+        call.stored = {"until": call.stored["until"]} if not recorded.template else {}
+        self._templates.add(recorded.template)
+        if call.cancelled_at:
+            self._cancels[entry.ordinal] = call.cancelled_at
+
+    # Divergence
+
+    def _diverged(self, recorded: str, replayed: str) -> Diverged:
+        hint = (
+            "an async flow must make the same calls on every replay: move clocks, randomness, files and variables of "
+            "the environment into tasks, and sort sets"
+        )
+        return Diverged(f"the flow does not match its history: earlier, {recorded}; now, {replayed}", hint=hint)
+
+    def _describe_instead(self, recorded: Call | None = None) -> str:
+        calls = [call for call in self._unrecorded.values() if call.record is not None]
+        alike = [call for call in calls if recorded and call.record and call.record.name == recorded.name]
+        if calls:
+            return f"it calls {(alike or calls)[0].describe()}"
+        if not self._ended_at:
+            return f"it waits at {self._waiting_lines()}"
+        error = self._final_report().error
+        return "it has returned" if error is None else f"it has raised {type(error).__name__}: {error}"
+
+    def _check_nothing_is_new(self) -> None:
+        first = next(iter(self._unrecorded.values()), None)
+        is_early_call = first is not None and first.record is not None and first.record.cause <= self._seen
+        for ordinal, position in self._cancels.items():
+            if position <= self._seen:
+                subject = call.describe() if (call := self._recorded.get(ordinal)) else "a call"
+                raise self._diverged(f"it waited for {subject}", "it cancels that")
+        if is_early_call or 0 < self._ended_at <= self._seen:
+            waiting = next((call for call in self._recorded.values() if call.timer is None), None)
+            past = "it made no further call there" if waiting is None else f"it waited for {waiting.describe()}"
+            raise self._diverged(past, self._describe_instead())
+
+    # Suspension
+
+    def _suspension(self) -> Activation:
+        """Report the unrecorded calls, or as many as fit. Raises GraftError if one is invalid."""
+        calls, templates, size, seen = list[NewCall](), dict[int, msgspec.Raw](), 0, self._position
+        for call in self._unrecorded.values():
+            assert call.record is not None
+            if len(calls) == MAX_BATCH or size > MAX_BATCH_BYTES:
+                seen = call.record.cause - 1
+                break
+            if call.timer or call.spec.duration is not None:
+                calls.append(NewCall(call.record, cancelled_at=call.cancelled_at))
+                continue
+            try:
+                template, arguments = self._services.template(call.spec), self._services.pack(call.stored)
+            except GraftError as error:
+                raise FlowError(f"{call.line}: {error.message}", hint=error.hint) from None
+            if (digest := digest_of(template)) not in self._templates and digest not in templates:
+                templates[digest] = msgspec.Raw(template)
+                size += len(template)
+            size += len(arguments)
+            calls.append(
+                NewCall(
+                    msgspec.structs.replace(call.record, template=digest), msgspec.Raw(arguments), call.cancelled_at
+                )
+            )
+        cancels, lines = tuple(sorted(self._cancels.items())), self._waiting_lines()
+        return Activation(self.epoch, self.consumed, False, seen, self.seed, templates, tuple(calls), cancels, lines)
+
+    def _waiting_lines(self) -> str:
+        calls = islice((call for calls in (self._recorded, self._unrecorded) for call in calls.values()), 50)
+        lines = [call.line for call in calls if not call.cancelled_at and (call.timer is None or call.spec == "sleep")]
+        lines = lines or [line for task in islice(self.tasks.values(), 50) if (line := _suspended_line(task))]
+        return ", ".join(islice(dict.fromkeys(lines), 4))[:MAX_TEXT]
+
+    # Steps that are never awaited
+
+    def step_created(self, name: str) -> int:
+        number = next(self._numbers)
+        self._unawaited[number] = (name, self.user_line(), self.cancellations)
+        return number
+
+    def step_awaited(self, number: int) -> None:
+        self._unawaited.pop(number, None)
+
+    def step_dropped(self, number: int) -> None:
+        if number in self._unawaited:
+            self._dropped.append(number)
+
+    def _find_unawaited(self, numbers: Any) -> FlowError | None:
+        """Return the error for a step that was not awaited, unless a cancellation may have prevented that."""
+        for name, line, cancellations in map(self._unawaited.pop, list(numbers)):
+            if cancellations == self.cancellations:
+                hint = f"write `await {name}(…)`, or run it concurrently with `nursery.start_soon({name}, …)`"
+                return FlowError(f"the step `{name}` at {line} was never awaited", hint=hint)
+        return None
+
+    # The event loop's needs
+
+    def timer_added(self, handle: asyncio.TimerHandle, is_sleep: bool) -> None:
+        call = PendingCall(
+            "sleep" if is_sleep else "deadline", {"task": self.current_task()}, self.user_line(), timer=handle
+        )
+        self._new_timers.append(call)
+
+    def _start_timers(self) -> bool:
+        """Make calls of the timers that are still set when the loop is idle. Return True if one is due already."""
+        timers, self._new_timers, is_due = self._new_timers, [], False
+        for call in timers:
+            assert call.timer is not None
+            task, seconds = call.stored.pop("task"), call.timer.when() - self.now
+            if call.timer.cancelled() or not self.tasks or seconds * 1000 > MAX_DURATION_MS:
+                continue
+            if seconds <= 0:
+                self.schedule(call.timer)
+                is_due = True
+            else:
+                call.stored["seconds"], self._timers[id(call.timer)] = seconds, call
+                self.start_call(call, task)
+        return is_due
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        if (call := self._timers.pop(id(handle), None)) is not None:
+            position = self.cancelled_at
+            self.cancel_call(call)
+            self.cancelled_at = position
+
+    def task_created(self, creator: Task) -> None:
+        steps.interrupt_creator(self, creator)
+
+    def refuse(self, problem: str, hint: str) -> NoReturn:
+        error = FlowError(f"{self.user_line()}: {problem}", hint=hint)
+        self._fatal = self._fatal or error
+        raise error
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if "handle" in context and not self.is_draining:  # the others are reported by the garbage collector
+            self._fatal = self._fatal or context["exception"]
+
+    def user_line(self) -> str:
+        frame: FrameType | None = sys._getframe(1)
+        innermost = ""
+        while frame is not None and frame.f_code is not FlowLoop.run_once.__code__:
+            if frame.f_globals.get("__name__", "").partition(".")[0] not in _PACKAGES:
+                if _is_project_file(frame.f_code.co_filename):
+                    return _location(frame)
+                innermost = innermost or _location(frame)
+            frame = frame.f_back
+        task = self.current_task()
+        return innermost or ("" if task is None else task.line)
+
+    def nursery_label(self) -> str:
+        return f"{self.user_line().replace(' ', '_')}#{next(self._nurseries)}"
+
+
+def digest_of(data: bytes) -> int:
+    return int.from_bytes(blake2b(data, digest_size=8).digest(), "big") >> 2 or 1
+
+
+async def _close(generator: Any) -> None:
+    await generator.aclose()
+
+
+def _restart_in(error: BaseException | None) -> Restart | None:
+    """Return the request to restart, if that is all that an exception holds."""
+    if isinstance(error, BaseExceptionGroup):
+        restarts = list(map(_restart_in, error.exceptions))
+        return restarts[0] if all(restarts) else None
+    return error if isinstance(error, Restart) else None
+
+
+def _summarize(arguments: dict[str, Any], size: int) -> str:
+    if size > 1 << 16:
+        return f"{size:,} bytes of arguments"
+    return ", ".join(
+        f"{name}={_encode(displayed(value))[:MAX_SUMMARY].decode(errors='ignore')}" for name, value in arguments.items()
+    )
+
+
+_project_files: Final[dict[str, bool]] = {}
+
+
+def _is_project_file(file: str) -> bool:
+    if (known := _project_files.get(file)) is None:
+        known = _project_files[file] = is_project_code(file) and not file.startswith("<frozen")
+    return known
+
+
+def _location(frame: FrameType) -> str:
+    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
+
+
+def _suspended_line(task: Task) -> str:
+    """Return the innermost line of user code at which a task waits."""
+    coroutine, line = task.get_coro(), task.line
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in _PACKAGES and _is_project_file(
+            frame.f_code.co_filename
+        ):
+            line = _location(frame)
+        coroutine = coroutine.cr_await  # type: ignore[union-attr]
+    return line

@@ -1,0 +1,132 @@
+"""The protocol between the engine and an async flow's function, and the limits of such flows.
+
+An async flow compiles to a block whose last node is its function. Each attempt of that node is an *activation*: it
+reads a `JournalPage`, feeds the events in it to the coroutine, and reports an `Activation` with the calls that the
+coroutine made. Each call becomes a step of the flow's scope (`graft.engine.calls`).
+
+A call's node is in a *template*: a plan whose root has that one node, and which reads the arguments from the variable
+`ARGUMENTS`. Calls with the same task and options share a template.
+
+A *position* counts events, from 1. Nothing but an event lets the coroutine advance, so each call and each cancellation
+has the position of the event that caused it.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+
+from graft.plan.actions import PythonAction
+from graft.plan.records import Block, ErrorRecord, Node
+
+ASYNC_FLOWS_SINCE: Final = 12  # the cluster version
+FUNCTION_NAME: Final = "flow"  # of the function's node
+ARGUMENTS: Final = "$arguments"  # the variable with the arguments of a call
+JOURNAL: Final = "$journal"  # the variable with the `JournalPage` of an activation
+
+MAX_CALLS: Final = 50_000  # in one history, including timers
+WARNING_CALLS: Final = 10_000
+MAX_DEPTH: Final = 100  # of flows that await each other
+MAX_BATCH: Final = 1000  # new calls in an activation, and entries in a page
+MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends with the one that exceeds it
+MAX_TEXT: Final = 200  # characters of a name or a source location
+
+Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
+
+EntryKind = Literal["start", "finish", "stop", "call", "cancel"]
+EVENTS: Final = frozenset({"start", "finish", "stop"})
+"""The kinds of entry that the function reacts to. The others record what it did: a call, or its cancellation."""
+
+
+def is_function(node: Node) -> bool:
+    """Return whether a node is the function of an async flow."""
+    return type(node.action) is PythonAction and node.action.role == "flow"
+
+
+def is_async(block: Block) -> bool:
+    return bool(block.nodes) and is_function(block.nodes[-1])
+
+
+def is_irrevocable(node: Node) -> bool:
+    """Return whether a flow gets the result of a call that succeeds although it was cancelled.
+
+    Otherwise the flow could repeat a `once` effect, which a sub-flow may contain too.
+    """
+    return node.effect == "once" or node.action.is_scope
+
+
+class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A call of a task, a flow or a built-in step. Replay recognizes it by `name` and `digest`."""
+
+    name: Text  # of its node
+    digest: Number  # of its arguments
+    template: Number  # the digest of its template; 0 for a timer
+    cause: Number  # a position
+    branch: Number = 0  # the asyncio task that made it, in order of creation
+    line: Text = ""  # `file:number`
+    nursery: Text = ""  # the enclosing nurseries, outermost first and separated by spaces: `file:number#occurrence`
+    after: tuple[Number, ...] = ()  # the ordinals of the calls that its branch last waited for
+    sleep_ms: Number = 0  # of a timer
+    is_deadline: bool = False  # a timer of the event loop, whose cancellation needs no confirmation
+    summary: Text = ""  # its arguments, for messages
+
+
+class NewCall(msgspec.Struct, frozen=True, array_like=True):
+    """A call to record. `cancelled_at` is the position at which it was cancelled, if it was."""
+
+    call: Call
+    arguments: msgspec.Raw = msgspec.Raw(b"{}")  # a table of stored values
+    cancelled_at: Number = 0
+
+
+class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What an activation did. It is the `adds` of the outcome, as JSON.
+
+    If the outcome is `suspended`, the function awaits its calls. Any other is that of the function itself.
+    """
+
+    epoch: Number  # see `JournalPage`
+    consumed: Number = 0  # the number of entries that it has read
+    needs_page: bool = False  # it stopped for lack of the entries from `consumed` on, and nothing is to be recorded
+    seen: Number = 0  # the last position whose calls and cancellations are recorded with this activation
+    seed: Number = 0
+    templates: dict[Number, msgspec.Raw] = {}  # those that the history does not have yet
+    calls: tuple[NewCall, ...] = ()
+    cancels: tuple[tuple[Number, Number], ...] = ()  # ordinals and positions
+    waits_at: Text = ""  # source locations
+    failed_at: Number = 0  # the position of the event that led to the function's failure, if one did
+    restarts: bool = False  # the result holds the params of the next history
+
+
+class PageEntry(msgspec.Struct, array_like=True):
+    """An entry of the journal, with the data that it refers to."""
+
+    kind: EntryKind
+    ordinal: int = 0
+    number: int = 0  # the time of an event (Unix ms), or the position of a cancellation
+    call: Call | None = None
+    path: str = ""  # of a call's step
+    status: str = ""  # of a finished call
+    value: Any = None  # its result or its exception, in stored form; for `start`, tables of exact params
+    error: ErrorRecord | None = None
+    reason: str = ""
+    is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
+
+
+class JournalPage(msgspec.Struct):
+    """The entries of a journal from index `start`. Within one `epoch`, a journal only grows."""
+
+    epoch: int
+    start: int
+    length: int  # of the whole journal
+    entries: list[PageEntry]
+    seen: int = 0  # see `Activation`
+    seed: int = 0  # 0 until an activation has chosen it
+    is_rewound: bool = False  # a retry removed calls, which the function is expected to make again
+    identity: str = ""  # tells this journal from others with the same epoch
+
+
+encode_activation: Final = msgspec.json.Encoder().encode
+decode_activation: Final = msgspec.json.Decoder(Activation).decode

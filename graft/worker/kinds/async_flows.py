@@ -1,0 +1,313 @@
+"""The handler for the function of an async flow. An attempt of it is one activation (`graft.plan.calls`).
+
+The worker keeps the coroutines of recent activations, so that a flow is not replayed at every step. They run on
+threads: on Trio's own, libraries would detect Trio, and a function that never yields would stop every other step.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import secrets
+import sys
+import threading
+import time
+import traceback
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import trio
+
+import graft.flow_runtime as flow_runtime
+from graft.async_flows.exceptions import StepFailed, chain_of, origin_of, store_exception
+from graft.async_flows.execution import Diverged, Execution, FlowError, Report
+from graft.errors import StorageError, UsageError
+from graft.ids import StepKey
+from graft.plan.actions import PythonAction
+from graft.plan.calls import JOURNAL, JournalPage, encode_activation
+from graft.plan.spilled import INLINE_BYTES, spill_fields
+from graft.usercode.functions import ArgumentProblem, PythonFunction
+from graft.values import CodecError, Decoder
+from graft.worker.assignment import Outcome
+from graft.worker.attempt import NO_LOG
+from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.files.artifacts import storage_failure
+from graft.worker.kinds.functions import load_function
+from graft.worker.logs.tracebacks import log_traceback
+from graft.worker.python.current_step import PythonStep, current
+from graft.worker.python.exceptions import format_frames, format_stack, to_failure
+from graft.worker.python.library_hooks import hook_libraries
+from graft.worker.python.typed_values import encode_exact, exact_value, make_decoder, make_encoder
+from graft.worker.results import StoredValue, encode_result
+from graft.worker.spilled_inputs import InputLoader
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+    from graft.worker.logs.store import StepLog
+    from graft.worker.resources import WorkerResources
+
+MAX_CACHED: Final = 500  # coroutines in a worker
+MAX_THREADS: Final = 64
+YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
+YIELD_VARIABLE: Final = "GRAFT_FLOW_YIELD_SECONDS"
+CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
+TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
+_TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
+
+
+class Stuck(BaseException):
+    """Raised in a function that does not yield."""
+
+
+class FlowHost:
+    """A coroutine, and its `Services`, which act for the attempt that is running it."""
+
+    def __init__(self, attempt: RunningAttempt, function: PythonFunction, flow: Any, page: JournalPage) -> None:
+        self.attempt: RunningAttempt | None = attempt
+        self.lock = threading.Lock()  # held while the coroutine runs
+        self.thread_id = 0
+        self._function, self._flow = function, flow
+        self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
+        self.step.is_called = True
+        self._secret_params: dict[str, str] = {}  # names by value
+        self._decoders: dict[bool, Decoder] = {}
+        context = Context()
+        context.run(current.set, self.step)
+        self.execution = Execution(flow.function, page, self, context)
+
+    @property
+    def log(self) -> StepLog:
+        return NO_LOG if self.step.is_muted or self.attempt is None else self.attempt.log
+
+    @property
+    def _attempt(self) -> RunningAttempt:
+        assert self.attempt is not None, "the coroutine runs outside an activation"
+        return self.attempt
+
+    def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
+        with self.lock:
+            self.attempt, self.thread_id = attempt, threading.get_ident()
+            self._decoders.clear()
+            try:
+                return self.execution.activate(page, self)
+            finally:
+                self.attempt = None
+                self._decoders.clear()
+
+    def close(self) -> None:
+        with self.lock:
+            self.execution.close()
+
+    # Services
+
+    def new_seed(self) -> int:
+        return secrets.randbits(62) or 1
+
+    def bind_params(self) -> dict[str, Any]:
+        attempt = self._attempt
+        assert isinstance(action := attempt.assignment.node.action, PythonAction)
+        params = attempt.evaluate(action.with_)
+        hidden = attempt.assignment.hidden
+        self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
+        try:
+            return self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=self.decoder(False))
+        except ArgumentProblem as problem:
+            first, *others = map(str, problem.args)
+            raise StepFailure("python.TypeError", first, "\n".join(others)) from None
+
+    def secret_param(self, value: Any) -> str | None:
+        return self._secret_params.get(value) if type(value) is str else None
+
+    def encode(self, value: Any, allows_pickle: bool) -> Any:
+        return exact_value(value, partial(make_encoder, self._attempt, pickle=allows_pickle))
+
+    def pack(self, table: dict[str, Any]) -> bytes:
+        attempt = self._attempt
+        try:
+            data = self._without_secrets(encode_result(StoredValue(table), None, attempt.assignment.max_result_bytes))
+        except StepFailure as failure:
+            raise UsageError(failure.title.replace("the result", "the table of arguments")) from None
+        if len(data) <= INLINE_BYTES or attempt.payloads is None:
+            return data
+        return msgspec.json.encode(spill_fields(table, INLINE_BYTES, attempt.payloads.write))
+
+    def _without_secrets(self, data: bytes) -> bytes:
+        if self._attempt.redact_result(data) != data:
+            hint = "pass a secret param to a task as an argument of its own, or use `graft.secret()`"
+            raise UsageError("the step contains a secret, which would be stored in the history", hint=hint)
+        return data
+
+    def load(self, stored: Any) -> Any:
+        payloads = self._attempt.payloads
+        return stored if payloads is None else InputLoader(payloads.read).load(stored)
+
+    def decoder(self, allows_pickle: bool) -> Decoder:
+        if allows_pickle not in self._decoders:
+            self._decoders[allows_pickle] = make_decoder(self._attempt, pickle=allows_pickle)
+        return self._decoders[allows_pickle]
+
+    def template(self, spec: Any) -> bytes:
+        base = self._attempt.assignment.base
+        return self._without_secrets(flow_runtime.template(self._flow, spec, self.execution.secrets, base))
+
+    def set_replaying(self, is_replaying: bool) -> None:
+        self.step.is_muted = is_replaying
+
+    def warn(self, text: str) -> None:
+        self.log.note(f"warning: {text}")
+
+
+class FlowHosts:
+    """A worker's suspended coroutines. Its methods must be called on the Trio thread."""
+
+    def __init__(self, resources: WorkerResources) -> None:
+        self._background = resources.background
+        self._hosts: dict[tuple[str, StepKey], FlowHost] = {}  # least recently used first
+        self.threads = trio.CapacityLimiter(MAX_THREADS)
+
+    def take(self, key: tuple[str, StepKey], page: JournalPage) -> FlowHost | None:
+        host = self._hosts.pop(key, None)
+        if host is not None and not host.execution.can_continue(page):
+            self.discard(host)
+            return None
+        return host
+
+    def put(self, key: tuple[str, StepKey], host: FlowHost) -> None:
+        if (other := self._hosts.pop(key, None)) is not None:  # from a stale attempt
+            self.discard(other)
+        self._hosts[key] = host
+        if len(self._hosts) > MAX_CACHED:
+            self.discard(self._hosts.pop(next(iter(self._hosts))))
+
+    def discard(self, host: FlowHost) -> None:
+        if host.execution.tasks or host.lock.locked():
+            self._background.start_soon(self._close, host)
+        else:
+            host.execution.release()
+
+    async def _close(self, host: FlowHost) -> None:
+        with trio.move_on_after(yield_seconds()):
+            await trio.to_thread.run_sync(host.close, abandon_on_cancel=True, limiter=self.threads)
+
+    async def close(self) -> None:
+        hosts, self._hosts = list(self._hosts.values()), {}
+        with trio.move_on_after(CLOSE_SECONDS):
+            await trio.to_thread.run_sync(lambda: [host.close() for host in hosts], abandon_on_cancel=True)
+
+
+def yield_seconds() -> float:
+    try:
+        return max(0.1, float(os.environ.get(YIELD_VARIABLE, YIELD_SECONDS)))
+    except ValueError:
+        return YIELD_SECONDS
+
+
+async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outcome:
+    """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
+    assignment, resources = attempt.assignment, attempt.resources
+    if resources.flow_hosts is None:
+        resources.flow_hosts = FlowHosts(resources)
+    hosts, key = resources.flow_hosts, (assignment.run_id, assignment.key)
+    page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
+    host = hosts.take(key, page)
+    if host is None:
+        function = load_function(attempt, action)
+        if function.flow is None:
+            raise StepFailure("python.TypeError", f"`{action.target}` is not an `async def` with `@flow`")
+        hook_libraries()
+        host = FlowHost(attempt, function, function.flow, page)
+    try:
+        report = await _in_thread(attempt, host, hosts, page)
+    except AttemptLost:  # a value is missing, which leaves the coroutine as it was
+        hosts.put(key, host)
+        raise
+    except BaseException as error:
+        hosts.discard(host)
+        if isinstance(error, StorageError):
+            raise storage_failure(assignment.node, error) from None
+        if isinstance(error, (Diverged, CodecError)):
+            raise StepFailure("replay", error.message, error.hint or "") from None
+        raise
+    if report.status == "suspended":
+        hosts.put(key, host)
+        return Outcome("suspended", adds=encode_activation(report.activation))
+    hosts.discard(host)
+    return await _final_outcome(attempt, host, report)
+
+
+async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, page: JournalPage) -> Report:
+    """Run an activation, and stop it if it does not yield."""
+    limit, result = yield_seconds(), list[Any]()
+    token, done = trio.lowlevel.current_trio_token(), trio.Event()
+
+    def deliver(outcome: Any) -> None:
+        result.append(outcome)
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(done.set)
+
+    async with hosts.threads:
+        trio.lowlevel.start_thread_soon(partial(host.activate, attempt, page), deliver, name="graft flow")
+        while not done.is_set():
+            with trio.move_on_after(limit / 10):
+                await done.wait()
+            since = host.execution.busy_since
+            if since is not None and time.monotonic() - since > limit and not host.step.is_debugged:
+                raise _interrupt(attempt, host, limit)
+    report: Report = result[0].unwrap()
+    return report
+
+
+def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:
+    frame = sys._current_frames().get(host.thread_id)
+    stack = "" if frame is None else format_stack(list(traceback.walk_stack(frame))[::-1], attempt.assignment.base)
+    host.execution.abort(Stuck())
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(host.thread_id), ctypes.py_object(Stuck))
+    hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"
+    return StepFailure("replay", f"the flow ran for {limit:g} s without awaiting a step", f"{stack}\n{hint}")
+
+
+async def _final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:
+    activation, error = encode_activation(report.activation), report.error
+    if report.status == "cancelled":
+        return Outcome("cancelled", adds=activation)
+    if error is None:
+        try:
+            value = (
+                StoredValue(report.value)
+                if report.activation.restarts
+                else await encode_exact(attempt, report.value, pickle=host.execution.allows_pickle)
+            )
+            data = encode_result(value, None, attempt.assignment.max_result_bytes)
+            redacted = attempt.redact_result(data)
+            if redacted != data and (report.activation.restarts or attempt.assignment.key[1]):
+                raise StepFailure("output_schema", "the result contains a secret, which cannot be stored")
+            return Outcome("succeeded", redacted, adds=activation)
+        except StepFailure as failure:
+            if isinstance(failure, AttemptLost):
+                raise
+            return Outcome("failed", error=attempt.record(failure), adds=activation)
+    if not isinstance(error, FlowError):
+        log_traceback(attempt.log, error, attempt.redactor)
+    stored = attempt.redact_result(store_exception(error))
+    value_or_none = stored if len(stored) <= INLINE_BYTES and not isinstance(error, FlowError) else None
+    return Outcome("failed", value_or_none, attempt.record(_failure(attempt, error)), adds=activation)
+
+
+def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
+    """Describe a flow's exception by its own traceback, with the errors of the steps that raised it as its causes."""
+    failure = to_failure(error, attempt.assignment.base, attempt.cause)
+    raised = failure.exception
+    frames = format_frames(raised and raised.__traceback__, attempt.assignment.base)
+    if isinstance(raised, FlowError):
+        return StepFailure("flow", raised.message, "\n".join(filter(None, (frames, raised.hint))))
+    if isinstance(raised, StepFailed):
+        failure.type, failure.title = raised.type, raised.title
+    elif isinstance(raised, RuntimeError) and any(text in str(raised) for text in _TRIO_ERRORS):
+        failure.detail = f"{frames}\n{TRIO_HINT}"
+    steps = {id(origin): origin.error for cause in chain_of(error) if (origin := origin_of(cause)) and origin.error}
+    if steps:
+        failure.cause = tuple(steps.values())[:20]
+    return failure
