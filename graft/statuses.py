@@ -12,8 +12,8 @@ import msgspec
 
 OutcomeStatus = Literal["succeeded", "failed", "skipped", "deferred", "cancelled", "timed_out", "lost", "suspended"]
 """The outcome of an attempt. `skipped` and `deferred` are requested by the step itself, with the reason as the error's
-title. `lost` means that its process died or lost its lease, so its progress is unknown. `suspended` is the outcome of an
-async flow's function that waits for its calls.
+title. `lost` means that its process died or lost its lease, so its progress is unknown. `suspended` is the outcome of
+an async flow's function that waits for its calls.
 """
 SUSPENDED: Final = "suspended"
 

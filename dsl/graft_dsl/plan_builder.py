@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from attrs import evolve
 
 from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
+from graft.plan.actions import PythonAction
 from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
@@ -81,7 +81,7 @@ def _param(param: ParamDecl) -> Any:
 
 def _node(node: NodeDecl, numbers: dict[int, int]) -> Node:
     if node.keys.get("async_flow"):  # `[defaults]` are for its steps
-        action = evolve(KINDS[node.kind].build(node, numbers), isolation="thread", event_loop="auto", pickle=False)
+        action = PythonAction(node.keys["python"], tree(node.keys.get("with")) or EMPTY, role="flow")
         return Node(node.name, action, retry=Retry(attempts=1), runs_on=_pairs(node.keys.get("runs_on", {})))
     fields: dict[str, Any] = {key: _node(attached, numbers) for key, attached in node.attached.items()}
     if node.of is None:

@@ -173,9 +173,9 @@ def _parts(error: BaseException) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
     if isinstance(error, BaseExceptionGroup):
         return "", (error.message,), fields
     with suppress(Exception):  # such as pydantic's ValidationError
-        factory, own, *_ = error.__reduce__()
+        factory, own, *_ = tuple[Any, ...](error.__reduce__())
         if getattr(factory, "__self__", None) is cls and not hasattr(factory, "__func__"):
-            return factory.__name__, own, fields  # type: ignore[union-attr, return-value]
+            return factory.__name__, own, fields
     return "", args, fields
 
 

@@ -173,8 +173,8 @@ class Report(NamedTuple):
 class Execution(FlowLoop):
     """A coroutine of the flow function `function`. Its methods block, and must not be called concurrently.
 
-    Call `close` instead of dropping it. Otherwise the garbage collector would run the function's `finally` blocks outside
-    the flow, where calling a task runs its code. Until then it is immortal, even while the interpreter exits.
+    Call `close` instead of dropping it. Otherwise the garbage collector would run the function's `finally` blocks
+    outside the flow, where calling a task runs its code. Until then it is immortal, even while the interpreter exits.
 
     Attributes:
         consumed: The number of journal entries that it has read.
@@ -316,7 +316,7 @@ class Execution(FlowLoop):
         del self._recorded[call.ordinal]
         if call.waiter is not None:
             call.waiter.set_result(outcome)
-        elif call.timer is not None and self._timers.pop(id(call.timer), None):
+        elif call.timer is not None and self._timers.pop(id(call.timer), None) is not None:
             self.now = max(self.now, call.timer.when())
             self.schedule(call.timer)
         if call.timer is None and call.record is not None and call.record.sleep_ms and not call.cancelled_at:

@@ -15,14 +15,16 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import Context
 from itertools import count
-from types import FrameType
+from types import CoroutineType, FrameType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 if TYPE_CHECKING:
     from graft.async_flows.scopes import CancelScope
+
+_AbstractLoop: Any = asyncio.AbstractEventLoop  # its stubs declare every method abstract
 
 ANYIO_POLL: Final = "_deliver_cancellation"  # the name of anyio's callback
 ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
@@ -77,8 +79,8 @@ class Task(asyncio.Task[Any]):
         self.scope: CancelScope | None = None
         self.delivered: set[int] = set()
         self.interruption: Interruption | None = None
-        self.inherited = () if self.parent is None else tuple(self.parent.frontier)
-        self.frontier = dict.fromkeys(self.inherited)
+        self.inherited: tuple[int, ...] = () if self.parent is None else tuple(self.parent.frontier)
+        self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
         self.nursery: str = "" if self.parent is None else self.parent.nursery
         self.is_observed = False
         options["name"] = options.get("name") or f"Task-{self.number}"
@@ -126,7 +128,7 @@ class Task(asyncio.Task[Any]):
         return super().exception()
 
 
-class FlowLoop(asyncio.AbstractEventLoop):
+class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     """The event loop of one flow. Its owner provides the time, the timers and the handling of errors.
 
     Attributes:
@@ -204,10 +206,8 @@ class FlowLoop(asyncio.AbstractEventLoop):
 
     def _run(self, handle: asyncio.Handle) -> None:
         if not handle.cancelled():
-            try:
+            with suppress(SystemExit, KeyboardInterrupt):  # the task that raised it also passes it to its waiter
                 handle._run()
-            except (SystemExit, KeyboardInterrupt):  # the task that raised it also passes it to its waiter
-                pass
             self._flush()
 
     def _flush(self) -> None:
@@ -241,8 +241,8 @@ class FlowLoop(asyncio.AbstractEventLoop):
                 self.refuse("`asyncio.wait` returns these futures in an order that cannot be replayed", _AS_TASKS)
         return Future(self)
 
-    def create_task(self, coro: Any, **options: Any) -> Task:  # type: ignore[override]
-        if type(coro).__hash__ is object.__hash__ and _is_in_as_completed(sys._getframe(1)):
+    def create_task(self, coro: Any, **options: Any) -> Task:
+        if isinstance(coro, CoroutineType) and _is_in_as_completed(sys._getframe(1)):
             coro.close()
             self.refuse("`asyncio.as_completed` starts coroutines in an order that cannot be replayed", _AS_TASKS)
         options.pop("eager_start", None)
@@ -268,7 +268,7 @@ class FlowLoop(asyncio.AbstractEventLoop):
 
     # The rest of asyncio's interface
 
-    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
         handle = asyncio.Handle(callback, args, self, context)
         if self._waking is not None:
             self._woken.append((self._waking.number, handle))
@@ -278,17 +278,17 @@ class FlowLoop(asyncio.AbstractEventLoop):
             self._ready.append(handle)
         return handle
 
-    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
         if asyncio.events._get_running_loop() is not self:
             raise RuntimeError("another thread cannot wake an async flow, because that cannot be replayed")
         return self.call_soon(callback, *args, context=context)
 
     def call_later(
         self, delay: float, callback: Any, *args: Any, context: Context | None = None
-    ) -> asyncio.TimerHandle:  # type: ignore[override]
+    ) -> asyncio.TimerHandle:
         return self.call_at(self.now + delay, callback, *args, context=context)
 
-    def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> asyncio.TimerHandle:  # type: ignore[override]
+    def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         self.timer_added(handle, getattr(callback, "__name__", "") == "_set_result_unless_cancelled")
         return handle
@@ -308,7 +308,7 @@ class FlowLoop(asyncio.AbstractEventLoop):
     def get_task_factory(self) -> None:
         return None
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> NoReturn:  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> NoReturn:
         self.refuse("an async flow cannot use a thread or a process", IN_A_TASK)
 
 

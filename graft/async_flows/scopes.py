@@ -18,7 +18,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Self, TypeVarTuple
+from typing import Any, Self, TypeVarTuple, cast
 
 from graft.async_flows.exceptions import chain_of
 from graft.async_flows.loop import FlowLoop, Interruption, Task
@@ -187,10 +187,11 @@ class CancelScope:
 
     def adopt(self, task: Task) -> None:
         """Put a new task inside this scope."""
-        task.scope = scope = self
+        task.scope = self
+        scope: CancelScope | None = self
         while scope is not None:
             scope._tasks[task.number] = task
-            scope = scope._parent  # type: ignore[assignment]
+            scope = scope._parent
         assert self._loop is not None
         deliver(self._loop, task)
 
@@ -295,7 +296,7 @@ class Nursery:
         """Run `function(*args)` as a branch. `function` is a task, a flow or any async function."""
         if self._loop is None:
             raise RuntimeError("the nursery is closed: start branches inside its `async with` block")
-        if inspect.isawaitable(function):
+        if inspect.isawaitable(cast("object", function)):
             getattr(function, "close", lambda: None)()
             raise TypeError("`start_soon` takes a function and its arguments: write `start_soon(f, x)`, not `f(x)`")
         coroutine = function(*args)

@@ -6,7 +6,6 @@ A step's arguments are encoded when it is created, so later mutations do not aff
 from __future__ import annotations
 
 import asyncio
-import math
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
@@ -158,7 +157,7 @@ class Map(_Awaitable):
     ) -> None:
         super().__init__(execution, name)
         self._steps, self._is_dict = steps, is_dict
-        self._width, tolerate = options.get("max_parallel") or math.inf, options.get("tolerate", 0)
+        self._width, tolerate = options.get("max_parallel") or len(steps), options.get("tolerate", 0)
         self._tolerance = len(steps) * int(tolerate[:-1]) // 100 if isinstance(tolerate, str) else tolerate
         for step in steps.values():
             execution.step_awaited(hash(step))
@@ -183,7 +182,7 @@ class Map(_Awaitable):
                         return cancel()
 
         async with scopes.open_nursery() as nursery:
-            for _ in range(min(self._width, len(self._steps))):  # type: ignore[call-overload]
+            for _ in range(min(self._width, len(self._steps))):
                 nursery.start_soon(work, nursery.cancel_scope.cancel)
         if len(errors) > self._tolerance:
             raise errors[0]
@@ -191,6 +190,6 @@ class Map(_Awaitable):
 
 
 def interrupt_creator(execution: Execution, task: Task) -> None:
-    """Cancel a task again if it has swallowed a scope's cancellation, and now starts tasks that are outside the scope."""
+    """Cancel a task again if it has swallowed a scope's cancellation, and now starts tasks outside the scope."""
     if scopes.cancelled_scope(task) and scopes.handled_cancellation() is None:
         scopes.deliver(execution, task, again=True)

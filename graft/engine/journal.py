@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
@@ -177,7 +178,7 @@ class Journal:
             self.checks[ordinal] = block.checks[0]
 
     def unique_name(self, name: str, reserved: Mapping[str, int], restarts: int) -> str:
-        """Return the name of the next step of a node: `fetch`, `fetch-2`, and after a restart `fetch@2`, `fetch-2@2`."""
+        """Name the next step of a node: `fetch`, `fetch-2`, and after a restart `fetch@2`, `fetch-2@2`."""
         number, suffix = self._counts.get(name, 0) + 1, f"@{restarts + 1}" if restarts else ""
         candidate = f"{name}{suffix}" if number == 1 else f"{name}-{number}{suffix}"
         while candidate in self.ordinals or candidate in reserved:
@@ -221,7 +222,7 @@ class Journal:
         derived = self._undo
         if derived is None or derived.static is not static or derived.version != len(self.entries):
             order = [ordinal for ordinal in (*self.removed(), *self.order()) if ordinal in self.undoable][::-1]
-            following = dict(zip(order, order[1:], strict=False))
+            following = dict(pairwise(order))
             preceding = {later: earlier for earlier, later in following.items()}
             blocks = {ordinal: _undo_block(self, ordinal) for ordinal in order}
             graph = evolve(

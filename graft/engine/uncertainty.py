@@ -113,7 +113,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
 
 
 def _take_ending(s: State, step: Step) -> str:
-    """Return and clear the status with which a step ends if it had no effect, because an async flow has cancelled it."""
+    """Return and clear the status with which a step that an async flow has cancelled ends if it had no effect."""
     if not s.may_continue(step):
         return ""
     ending, step.ending = step.ending, ""

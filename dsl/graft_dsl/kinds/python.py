@@ -110,7 +110,6 @@ def build(node: NodeDecl, numbers: dict[int, int]) -> PythonAction:
         "process" if get("executor") == "process" else "thread",
         event_loop=get("event_loop", "auto"),
         pickle=get("pickle", False),
-        role="flow" if get("async_flow") else "task",
     )
 
 

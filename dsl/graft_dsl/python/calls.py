@@ -64,7 +64,7 @@ class StepSpec:
         return bool(self.options.get("pickle", declared and declared.value))
 
     def identity(self) -> str:
-        """Return what has to be equal on replay, apart from the stored arguments. Policies such as `retry` may change."""
+        """Return what has to be equal on replay, besides stored arguments. Policies such as `retry` may change."""
         if not self.is_builtin:
             return f"{getattr(self.target, '__qualname__', '')} {sorted(self.expressions.items())}"
         options = {key: value for key, value in self.options.items() if key not in _POLICIES}

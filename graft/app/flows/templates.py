@@ -100,9 +100,9 @@ def _compile(
     def signature_of(function: Callable[..., Any]) -> Signature:
         return _ANY_ARGUMENTS if function is own else hooks.signature_of(function)
 
-    def resolve(target: str, directory: str) -> Signature:
+    def resolve(target: str, base: str) -> Signature:
         if target not in functions:
-            return signature(target, directory)
+            return signature(target, base)
         is_checked = isinstance(spec.target, (FlowFunction, FlowFile))  # the others get their arguments later
         return hooks.signature_of(functions[target]) if is_checked else _ANY_ARGUMENTS
 

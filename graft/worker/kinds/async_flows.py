@@ -108,7 +108,8 @@ class FlowHost:
 
     def bind_params(self) -> dict[str, Any]:
         attempt = self._attempt
-        assert isinstance(action := attempt.assignment.node.action, PythonAction)
+        action = attempt.assignment.node.action
+        assert isinstance(action, PythonAction)
         params = attempt.evaluate(action.with_)
         hidden = attempt.assignment.hidden
         self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
@@ -195,7 +196,12 @@ class FlowHosts:
     async def close(self) -> None:
         hosts, self._hosts = list(self._hosts.values()), {}
         with trio.move_on_after(CLOSE_SECONDS):
-            await trio.to_thread.run_sync(lambda: [host.close() for host in hosts], abandon_on_cancel=True)
+            await trio.to_thread.run_sync(_close_all, hosts, abandon_on_cancel=True)
+
+
+def _close_all(hosts: list[FlowHost]) -> None:
+    for host in hosts:
+        host.close()
 
 
 def yield_seconds() -> float:
@@ -300,7 +306,7 @@ def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
     """Describe a flow's exception by its own traceback, with the errors of the steps that raised it as its causes."""
     failure = to_failure(error, attempt.assignment.base, attempt.cause)
     raised = failure.exception
-    frames = format_frames(raised and raised.__traceback__, attempt.assignment.base)
+    frames = format_frames(None if raised is None else raised.__traceback__, attempt.assignment.base)
     if isinstance(raised, FlowError):
         return StepFailure("flow", raised.message, "\n".join(filter(None, (frames, raised.hint))))
     if isinstance(raised, StepFailed):
