@@ -29,7 +29,7 @@ _FORBIDDEN: Final = {
         "use the network",
     ),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
-    **dict.fromkeys(("_thread.start_new_thread", "_thread.start_joinable_thread"), "start a thread"),
+    **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
 }
 _thread: Final = threading.local()
 

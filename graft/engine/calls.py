@@ -57,7 +57,17 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.plan.actions import WaitAction
 from graft.plan.calls import Activation, NewCall, decode_activation, is_irrevocable
-from graft.statuses import AWAITING, CANCELLED_BY_FLOW, EARLIER_GENERATION, FINAL, GAVE_UP, RESTARTED, SUSPENDED
+from graft.statuses import (
+    AWAITING,
+    CANCELLED_BY_FLOW,
+    DEADLINE,
+    EARLIER_GENERATION,
+    FINAL,
+    GAVE_UP,
+    RESTARTED,
+    SLEEPING,
+    SUSPENDED,
+)
 
 MAX_REASON: Final = 200
 
@@ -238,7 +248,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     if step.status in FINAL:
         return
     if not call.template:
-        steps.start_timer(s, step, call.sleep_ms)
+        steps.start_timer(s, step, call.sleep_ms, DEADLINE if call.is_deadline and call.name != "sleep" else SLEEPING)
     elif s.node_of(step).effect == "once" and any(_had_effect(s, scope, other) for other in namesakes):
         s.move(step, "join")  # its check would look for another idempotency key, so only a user can decide
         s.move(step, "doubt", EARLIER_GENERATION)

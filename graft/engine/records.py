@@ -22,7 +22,7 @@ from msgspec.structs import astuple
 
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
-from graft.statuses import ANSWERS, AWAITING
+from graft.statuses import ANSWERS, AWAITING, DEADLINE
 
 VERSION: Final = 1  # of the encoding
 
@@ -478,6 +478,10 @@ class Step(Record):
     def is_suspended(self) -> bool:
         """True if the step is the function of an async flow, and waits for its calls."""
         return self.status == "waiting" and self.reason.startswith(AWAITING)
+
+    def is_passive(self, wall: int) -> bool:
+        """Return whether the step only accompanies others: a suspended function, or a deadline that has not passed."""
+        return self.is_suspended or (self.status == "waiting" and self.reason == DEADLINE and self.wake > wall)
 
     @property
     def awaits_answer(self) -> bool:

@@ -318,16 +318,16 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
             raise AssertionError(f"unknown decision {kind!r}")
 
 
-def start_timer(s: State, step: Step, milliseconds: int) -> None:
+def start_timer(s: State, step: Step, milliseconds: int, reason: str) -> None:
     """Start a pending sleep whose duration is known without a decision."""
     s.move(step, "join")
     step.started_wall = s.meta.clock
-    _sleep(s, step, s.meta.wall + milliseconds)
+    _sleep(s, step, s.meta.wall + milliseconds, reason)
 
 
-def _sleep(s: State, step: Step, until: int) -> None:
+def _sleep(s: State, step: Step, until: int, reason: str = SLEEPING) -> None:
     """Sleep until a wall time. A past time is due immediately."""
-    s.move(step, "wait", SLEEPING)
+    s.move(step, "wait", reason)
     step.wake = max(until, 1)
     s.set_wake(step.wake, *key_of(step))
 

@@ -452,7 +452,7 @@ def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Pat
     for step in live:
         if step.needs_user and not _is_expired(step, wall):
             parked.append(step)
-        elif step.child == NONE and not step.is_suspended:  # a parent step's progress depends on its children
+        elif step.child == NONE and not step.is_passive(wall):  # a parent step's progress depends on its children
             return None
     parked.sort(key=lambda step: (step.scope, step.ordinal))
     reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}" for step in parked[:3])

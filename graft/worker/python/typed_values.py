@@ -154,7 +154,7 @@ def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
 
 async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> Any:
     """Return a result for an async flow, or of one, as a `StoredValue` or as JSON. Raises StepFailure."""
-    if is_json(value):
+    if type(value) is not float and is_json(value):
         return value
     try:
         return StoredValue(

@@ -1,0 +1,189 @@
+"""In-process clusters that run the async flows of a test module, and the probes that its tasks report to."""
+
+import math
+from collections import defaultdict
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from graft.api.json_records import walk_steps
+from graft.api.starts import Start
+from graft.api.validation import validate_values
+from graft.app.flows.python_flows import inspection
+from graft.engine import invariants
+from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.driver.orchestrator import Orchestrator
+from graft.statuses import FINAL
+from graft.values import Decoder
+from graft.worker.kinds import async_flows
+from graft_dsl.compiler import compile_documents
+from graft_dsl.python.builder import build_object
+from tests.cluster.members import open_cluster
+from tests.raft_driver.members import Clock
+from tests.support.steady_clock import steady_clock  # noqa: F401
+from tests.support.waiting import until
+
+EPOCH_MS = 1_800_000_000_000
+
+
+class Probe:
+    """What the tasks of a test have done, the gates that hold them, and values that its flows read illicitly."""
+
+    def reset(self):
+        self.calls, self.gates, self.values = [], defaultdict(trio.Event), {}
+
+    def open(self, *gates):
+        for gate in gates:
+            self.gates[gate].set()
+
+
+probe = Probe()
+
+
+class Site:
+    """One member or three. The state is checked after every command."""
+
+    def __init__(self, cluster, base):
+        self.cluster, self.base = cluster, base
+        self.crashes_at = math.inf  # the number of commands of runs that are still applied before a crash
+        self.is_due = trio.Event()
+
+    @property
+    def node(self):
+        return self.cluster.running[0]
+
+    @property
+    def runs(self):
+        return self.node.member.runs
+
+    async def start(self, flow, run_id="r", **params):
+        plan = compile_documents(build_object(flow, self.base, inspection()), self.base, allow_outside=True).plan
+        params = validate_values(plan.root.params, params, "invalid params:", "param")
+        return await self.runs.start_run(Start(plan, params, base=self.base, run_id=run_id))
+
+    def view(self, run_id="r"):
+        return self.runs.run_view(run_id)
+
+    def steps(self, run_id="r"):
+        return {step.path: step for step in walk_steps(self.view(run_id).steps)}
+
+    def statuses(self, run_id="r"):
+        return {path: step.status for path, step in self.steps(run_id).items()}
+
+    async def reach(self, path, status="waiting", reason="", run_id="r"):
+        """Wait until a step has a status, and return it."""
+
+        def find():
+            step = self.steps(run_id).get(path)
+            return step is not None and step.status == status and step.reason.startswith(reason) and step
+
+        return await until(lambda: find() or self._unfinished(run_id))
+
+    def _unfinished(self, run_id):
+        assert self.runs.status(run_id) not in FINAL, self.view(run_id).error
+        return False
+
+    async def end(self, run_id="r"):
+        await until(lambda: self.runs.status(run_id) in FINAL, 600)
+        return self.view(run_id)
+
+    async def result(self, run_id="r"):
+        view = await self.end(run_id)
+        assert view.status == "succeeded", view.error
+        return Decoder().decode(view.outputs["result"])
+
+    async def run(self, flow, run_id="r", **params):
+        return await self.result(await self.start(flow, run_id, **params))
+
+    async def fail(self, flow, run_id="r", **params):
+        view = await self.end(await self.start(flow, run_id, **params))
+        assert view.status == "failed", view
+        return view.error
+
+    async def crash(self, downtime=0):
+        """Kill every member, which also drops the coroutines, and start them again."""
+        nodes = self.cluster.running
+        for node in nodes:
+            await node.kill()
+        await trio.sleep(downtime)
+        for node in nodes:
+            await node.restart()
+        await self.ready()
+
+    async def ready(self):
+        def is_ready(host):
+            member = host.engine.state.members.get(host.member)
+            is_registered = member is not None and member.incarnation == host.attempts.incarnation
+            return is_registered and host.driver.version == CLUSTER_VERSION and not host.registration_is_stale
+
+        await self.cluster.leader()
+        await until(lambda: all(is_ready(node.member.host) for node in self.cluster.running))
+
+    async def crash_leader(self):
+        leader = await self.cluster.leader()
+        await leader.kill()
+        await leader.restart()
+        await self.ready()
+
+    async def result_despite_crashes(self, commands, run_id="r"):
+        """Kill the leader whenever `commands()` more commands have changed a run, until the run has finished."""
+        async with trio.open_nursery() as nursery:
+
+            async def watch():
+                await until(lambda: self.cluster.running and self.runs.status(run_id) in FINAL, 3600)
+                self.is_due.set()
+
+            nursery.start_soon(watch)
+            while self.runs.status(run_id) not in FINAL:
+                self.crashes_at, self.is_due = commands(), trio.Event()
+                await self.is_due.wait()
+                self.crashes_at = math.inf
+                await self.crash_leader()
+        return await self.end(run_id)
+
+
+@asynccontextmanager
+async def open_site(base, ids, monkeypatch, clock, *, checks=True, **settings):
+    clock.skips_idle_time = True
+    probe.reset()
+    apply = Orchestrator.apply
+
+    def checked_apply(self, index, command):
+        applied = apply(self, index, command)
+        if checks:
+            invariants.check(self.engine.state)
+        if self.time.leads and type(command).__name__ in ("AttemptSettled", "SucceedAttempts", "Decided", "TimersDue"):
+            site.crashes_at -= getattr(command, "status", "") != "lost"
+            if site.crashes_at <= 0:
+                site.is_due.set()
+        return applied
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Orchestrator, "apply", checked_apply)
+        patch.setattr(Clock, "wall", lambda clock: EPOCH_MS + round(clock.monotonic() * 1000))
+        patch.setattr(Clock, "boottime", Clock.monotonic)
+        async with open_cluster(base, ids, files=base / "files", **settings) as cluster:
+            site = Site(cluster, base)
+            await site.ready()
+            yield site
+            await cluster.settled()
+
+
+@pytest.fixture(params=["a", pytest.param("abc", marks=pytest.mark.slow)], ids=["local", "three"])
+async def site(request, tmp_path, monkeypatch, steady_clock):  # noqa: F811
+    async with open_site(tmp_path, request.param, monkeypatch, steady_clock) as site:
+        yield site
+
+
+@pytest.fixture
+async def local(tmp_path, monkeypatch, steady_clock):  # noqa: F811
+    async with open_site(tmp_path, "a", monkeypatch, steady_clock) as site:
+        yield site
+
+
+@pytest.fixture(params=[False, True], ids=["cached", "evicted"])
+def eviction(request, monkeypatch):
+    """Run a test also with a replay at every activation."""
+    if request.param:
+        monkeypatch.setattr(async_flows, "MAX_CACHED", 0)

@@ -1,0 +1,229 @@
+"""Generated programs give the same outcome as an async flow, under crashes and evictions, as they do on plain Trio.
+
+A race or a timeout has several possible outcomes, so the generator leaves no doubt about who wins: steps that are
+meant to be cancelled block forever, and the others finish long before any deadline. What remains free is the order
+among branches. So each branch has a log of its own, which is what the program returns.
+
+The reference is Trio itself. It differs in one documented way: its `finally` needs a shield to run steps.
+"""
+
+import random
+from collections import Counter
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+import graft
+from graft import flow, task
+from graft.values import Decoder
+from graft.worker.kinds import async_flows
+from tests.async_flows.sites import open_site, probe, steady_clock  # noqa: F401
+from tests.async_flows.tasks import ShopError
+
+# ruff: noqa: F811, ASYNC102, ASYNC120
+
+DEADLINE_SECONDS = 1
+
+
+class Generator:
+    """A program is a list of statements. `depth` limits its nesting."""
+
+    def __init__(self, seed):
+        self.rng, self.numbers = random.Random(seed), iter(range(1, 10**6))
+
+    def block(self, depth, may_fail=True):
+        return [self.statement(depth, may_fail) for _ in range(self.rng.randint(1, 2))]
+
+    def statement(self, depth, may_fail):
+        kinds = ["step"] + ["fail", "raise"] * (may_fail and self.rng.random() < 0.4)
+        kinds += ["if", "loop", "try", "finally", "nursery", "timeout", "race", "sibling_fails", "flow"] * depth
+        kind, inner = self.rng.choice(kinds), depth - 1
+        match kind:
+            case "step" | "fail" | "raise":
+                return [kind, next(self.numbers)]
+            case "if":
+                return [kind, next(self.numbers), self.block(inner, may_fail), self.block(inner, may_fail)]
+            case "loop":
+                return [kind, self.rng.randint(0, 2), self.block(inner, may_fail)]
+            case "try":
+                return [kind, self.block(inner), self.block(inner, may_fail)]
+            case "finally":
+                return [kind, self.block(inner, may_fail), self.block(inner, may_fail)]
+            case "flow":
+                return [kind, self.block(inner, may_fail)]
+            case "nursery":
+                return [kind, [self.block(inner, False) for _ in range(self.rng.randint(1, 3))]]
+        return [kind, self.block(inner, False), self.block(0, False), self.rng.random() < 0.5]
+
+
+async def interpret(block, api, log):
+    for kind, *parts in block:
+        match kind, parts:
+            case (("step" | "fail"), [number]):
+                log.append(await api.step(number, len(log), kind == "fail"))
+            case "raise", [number]:
+                raise ShopError(number)
+            case "if", [number, then, otherwise]:
+                await interpret(then if sum(await api.step(number, len(log), False)) % 2 else otherwise, api, log)
+            case "loop", [count, body]:
+                for _ in range(count):
+                    await interpret(body, api, log)
+            case "try", [body, handler]:
+                try:
+                    await interpret(body, api, log)
+                except ShopError as error:
+                    log.append(error.args)
+                    await interpret(handler, api, log)
+            case "finally", [body, cleanup]:
+                try:
+                    await interpret(body, api, log)
+                finally:
+                    await interpret(cleanup, api, log)
+            case "flow", [body]:
+                log.append(await api.sub_flow(body))
+            case "nursery", [branches]:
+                log.append(logs := [[] for _ in branches])
+                async with api.open_nursery() as nursery:
+                    for body, own in zip(branches, logs, strict=True):
+                        nursery.start_soon(interpret, body, api, own)
+            case _:
+                await interrupt(kind, *parts, api, log)
+
+
+async def interrupt(kind, body, cleanup, is_strict, api, log):
+    """Run `body`, and then cancel a branch that blocks and has a cleanup."""
+    log.append(own := [])
+
+    async def blocked():
+        try:
+            await api.block()
+        finally:
+            with api.cleanup_scope():
+                await interpret(cleanup, api, own)
+
+    if kind == "timeout":
+        await interpret(body, api, log)
+        try:
+            with (api.fail_after if is_strict else api.move_on_after)(DEADLINE_SECONDS) as scope:
+                await blocked()
+            log.append(scope.cancelled_caught)
+        except api.timeout_error:
+            log.append("timeout")
+        return
+    try:
+        async with api.open_nursery() as nursery:
+            nursery.start_soon(blocked)
+            await interpret(body, api, log)
+            if kind == "race":
+                nursery.cancel_scope.cancel()
+            else:
+                nursery.start_soon(api.step, 0, len(log), True)
+    except* ShopError as group:
+        log.append([error.args for error in group.exceptions])
+
+
+def compute(number, position, fails):
+    if fails:
+        raise ShopError(number, position)
+    return number, position
+
+
+async def outcome(program, api):
+    log = []
+    try:
+        await interpret(program, api, log)
+    except ShopError as error:
+        return log, error.args
+    return log, None
+
+
+# The two implementations
+
+
+@task
+async def step(ctx, number, position, fails):
+    probe.calls.append((ctx.step, probe.values["is_recorded"](ctx.step)))
+    await trio.sleep(probe.values["rng"].random() / 100)
+    return compute(number, position, fails)
+
+
+@task
+async def block():
+    await trio.sleep_forever()
+
+
+@flow
+async def sub_flow(program):
+    await interpret(program, DURABLE, log := [])
+    return log
+
+
+@flow
+async def main(program):
+    return await outcome(program, DURABLE)
+
+
+DURABLE = SimpleNamespace(
+    step=step,
+    block=block,
+    sub_flow=sub_flow,
+    cleanup_scope=nullcontext,
+    timeout_error=TimeoutError,
+    **{name: getattr(graft, name) for name in ("open_nursery", "move_on_after", "fail_after")},
+)
+
+
+async def plain_step(*arguments):
+    await trio.lowlevel.checkpoint()
+    return compute(*arguments)
+
+
+async def plain_sub_flow(program):
+    await interpret(program, PLAIN, log := [])
+    return log
+
+
+PLAIN = SimpleNamespace(
+    step=plain_step,
+    block=trio.sleep_forever,
+    sub_flow=plain_sub_flow,
+    cleanup_scope=lambda: trio.CancelScope(shield=True),
+    timeout_error=trio.TooSlowError,
+    **{name: getattr(trio, name) for name in ("open_nursery", "move_on_after", "fail_after")},
+)
+
+
+def on_trio(program):
+    return trio.run(outcome, program, PLAIN, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def cases(count, ids, *marks, start=0):
+    return [pytest.param(seed, ids, marks=marks) for seed in range(start, start + count)]
+
+
+@pytest.mark.parametrize(
+    ("seed", "ids"),
+    [
+        *cases(12, "a"),
+        *cases(4, "abc", pytest.mark.slow, start=12),
+        *cases(300, "a", pytest.mark.release, start=100),
+        *cases(40, "abc", pytest.mark.release, start=400),
+    ],
+)
+async def test_a_program_has_the_outcome_of_plain_python(seed, ids, tmp_path, monkeypatch, steady_clock):
+    program, rng = Generator(seed).block(3), random.Random(seed)
+    expected = await trio.to_thread.run_sync(on_trio, program)
+    monkeypatch.setattr(async_flows, "MAX_CACHED", rng.choice([0, 1, 500]))
+    monkeypatch.setattr("graft.engine.driver.activations.MAX_BATCH", rng.choice([2, 1000]))
+    monkeypatch.setattr("graft.async_flows.execution.MAX_BATCH", rng.choice([1, 1000]))
+    async with open_site(tmp_path, ids, monkeypatch, steady_clock) as site:
+        probe.values["rng"] = rng
+        probe.values["is_recorded"] = lambda path: site.statuses().get(path) in ("succeeded", "failed")
+        await site.start(main, program=program)
+        view = await site.result_despite_crashes(lambda: rng.randint(1, 25))
+    assert view.status == "succeeded", view.error
+    assert Decoder().decode(view.outputs["result"]) == expected
+    assert not Counter(path for path, was_recorded in probe.calls if was_recorded)
