@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from attrs import evolve
 
@@ -26,9 +26,25 @@ from graft.sdk.params import prepare_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 
+if TYPE_CHECKING:
+    from graft_dsl.python.steps import AsyncFlow
+
 Params = Mapping[str, Any] | None
+R = TypeVar("R")
 
 
+class _Options(TypedDict, total=False):
+    id: str | None
+    data: Data
+    server: Server
+    executor: str | None
+    namespace: str | None
+
+
+@overload
+def run(flow: AsyncFlow[R], params: Params = None, **options: Unpack[_Options]) -> R: ...
+@overload
+def run(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
 def run(
     flow: Flow,
     params: Params = None,
@@ -67,6 +83,10 @@ def run(
     return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor))
 
 
+@overload
+async def arun(flow: AsyncFlow[R], params: Params = None, **options: Unpack[_Options]) -> R: ...
+@overload
+async def arun(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
 async def arun(
     flow: Flow,
     params: Params = None,

@@ -73,6 +73,20 @@ def what_a_call_gives(orders: list[dict[str, Any]]) -> None:
 
 
 @flow
+def one_step() -> Planned[Price]:
+    assert_type(quote({}).close > 3, Any)  # a field, although coroutines have such a method
+    return quote({})
+
+
+@flow(timeout="1h")
+def one_step_with_options() -> Planned[Price]:
+    assert_type(one_step(), Any)
+    assert_type(one_step_with_options(), Any)
+    assert_type(outer(), Any)
+    return quote({})
+
+
+@flow
 def wrong() -> None:
     """Check that invalid calls are rejected."""
     paid = charge(3)

@@ -11,4 +11,4 @@ async def handles() -> None:
     assert_type([event.what for event in run.events()], list[str])
     same = assert_type(await graft.aget_run(run.id), graft.AsyncRun)
     assert_type(await same.status(), str)
-    graft.run(3)  # type: ignore[arg-type]
+    graft.run(3)  # type: ignore[call-overload]

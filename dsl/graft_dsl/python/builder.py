@@ -27,13 +27,13 @@ from graft_dsl.python.documents import Inspection, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
 from graft_dsl.python.recording import CallSite, Recording, iter_nodes
 from graft_dsl.python.references import RUNTIME_VALUE, Misuse, Reference
-from graft_dsl.python.steps import FlowFunction, PlannedScope
+from graft_dsl.python.steps import FlowFunction, Planned, PlannedScope
 from graft_dsl.suggest import closest, format_names, quoted
 
 SAMPLE_SECONDS: Final = 0.25
 
 MAX_CALLERS: Final = 3
-REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, PlannedScope, *Reference.__subclasses__()))
+REFERENCES: Final = tuple(cls.__name__ for cls in (Reference, Planned, PlannedScope, *Reference.__subclasses__()))
 _INSTALLED: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib"))
 
 
@@ -185,7 +185,8 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
     if isinstance(error, BuildTimeout):
         return "GR603", str(error), error.suggestion
     if isinstance(error, SyntaxError):
-        return "GR601", f"invalid Python syntax: {error.msg}", None
+        advice = "make the function an `async def`; a flow can be one" if "outside async" in error.msg else None
+        return "GR601", f"invalid Python syntax: {error.msg}", advice
     if isinstance(error, RecursionError):
         return "GR603", "maximum recursion depth exceeded while building the flow", None
     if isinstance(error, TypeError) and re.search(rf"type ({'|'.join(REFERENCES)}) is not JSON", str(error)):

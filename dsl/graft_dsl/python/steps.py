@@ -1,9 +1,11 @@
 """The `@task` and `@flow` decorators, and the steps that calling them declares.
 
-Inside a flow function, calling a task declares a step and returns a `Planned`. Elsewhere it calls the function.
+Inside a `def` flow, calling a task declares a step and returns a `Planned`. Inside an async flow, it returns an
+awaitable (`graft_dsl.python.calls`). Elsewhere it calls the function.
 
-Type checkers see only the first form. Its arguments are typed `Any`, because no annotation can express "an `int` or a
-reference to one"; `graft check` verifies them instead. `task.function` keeps the original signature.
+Type checkers cannot tell these apart, so they always see a `Planned`, and are told that it is a coroutine too. Its
+arguments are typed `Any`, because no annotation can express "an `int` or a reference to one", or add the step options
+to a signature. `task.function` keeps the original signature.
 """
 
 from __future__ import annotations
@@ -12,11 +14,11 @@ import functools
 import inspect
 import sys
 import typing
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
 from contextvars import Context
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 import graft.flow_runtime as flow_runtime
 from graft.plan.calls import FUNCTION_NAME
@@ -44,11 +46,28 @@ from graft_dsl.suggest import closest, with_article
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Key = TypeVar("Key")
 Caught = str | type[BaseException]
 _NO_ITEMS: Any = object()
 
+if TYPE_CHECKING:
 
-class Planned(Reference, Generic[R]):
+    class _Step(Reference, Coroutine[Any, Any, R]):
+        """A coroutine, because `asyncio.create_task` accepts no other awaitable."""
+
+        send: Any  # in a `def` flow, these are fields of the result
+        throw: Any
+        close: Any
+
+        def __await__(self) -> Generator[Any, Any, R]: ...
+
+else:
+
+    class _Step(Reference, Generic[R]):
+        __slots__ = ()
+
+
+class Planned(_Step[R]):
     """A declared step, and a placeholder for its result.
 
     Calling a task, a flow or a function such as `shell` inside a flow returns one. Pass it, or one of its fields, to
@@ -58,6 +77,8 @@ class Planned(Reference, Generic[R]):
         send_receipt(payment.id)
 
     A field of the result may have the name of a method. To read one called `outputs`, use `step["outputs"]`.
+
+    In an async flow, await the step to get its result. Of these methods, it has only `undo`.
     """
 
     __slots__ = ("_node",)
@@ -358,7 +379,11 @@ class Task(Generic[P, R]):
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
 
-    def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[R]]:
+    @overload
+    def map(self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, R]]: ...
+    @overload
+    def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[list[R]]: ...
+    def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[Any]:
         """Fan out: run the task once per item, concurrently.
 
         Args:
@@ -373,7 +398,7 @@ class Task(Generic[P, R]):
             return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
         call = _map_arguments(items, args, kwargs)
         keys = call.pop("keys")
-        return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)  # type: ignore[return-value]
+        return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)
 
     def _loses_decorator(self, *, is_imported: bool) -> bool:
         """Return whether a decorator wraps the task, or wraps its function only here and not under its name."""
@@ -408,8 +433,9 @@ def task(**keys: Any) -> _TaskDecorator: ...
 def task(function: Any = None, /, **keys: Any) -> Any:
     """Declare a function as a task.
 
-    Inside a flow function, calling a task declares a step and returns a `Planned`. Anywhere else, such as in a unit
-    test, it calls the function directly.
+    In an async flow, `await task(x)` runs it as a durable step and returns its result, whether the function is sync or
+    async. In a `def` flow, the call declares a step and returns a `Planned`. Anywhere else, such as in another task or
+    a unit test, it calls the function directly.
 
     A call can override the task's options, and name the step with `name=`. If the function has a parameter with the
     same name as an option, add a trailing underscore to set the option: `timeout_="5s"`.
@@ -600,29 +626,60 @@ def is_table(result: Any) -> bool:
     return result is None or (isinstance(result, dict) and not isinstance(result, Reference))
 
 
+if TYPE_CHECKING:
+
+    class AsyncFlow(FlowFunction, Generic[R]):
+        """A `FlowFunction` whose function is an `async def` that returns `R`."""
+
+        def __call__(self, *args: Any, **kwargs: Any) -> Planned[R]: ...
+
+        @overload
+        def map(self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, R]]: ...
+        @overload
+        def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[list[R]]: ...
+        def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[Any]: ...
+
+
+class _FlowDecorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[..., Reference], /) -> FlowFunction: ...
+    @overload
+    def __call__(self, function: Callable[..., Coroutine[Any, Any, R]], /) -> AsyncFlow[R]: ...
+    @overload
+    def __call__(self, function: Callable[..., Any], /) -> FlowFunction: ...
+
+
 @overload
 def flow(file: str, /) -> FlowFile: ...
 @overload
+def flow(function: Callable[..., Reference], /) -> FlowFunction: ...  # a `Planned` would match the next one
+@overload
+def flow(function: Callable[..., Coroutine[Any, Any, R]], /) -> AsyncFlow[R]: ...
+@overload
 def flow(function: Callable[..., Any], /) -> FlowFunction: ...
 @overload
-def flow(**keys: Any) -> Callable[[Callable[..., Any]], FlowFunction]: ...
+def flow(**keys: Any) -> _FlowDecorator: ...
 def flow(function: Any = None, /, **keys: Any) -> Any:
     """Declare a function as a flow, or load a TOML flow to call as a sub-flow.
 
-    The function runs once, at compile time, to declare steps. Its parameters become the flow's params, and its
-    docstring the description. Return a dict to name the outputs; any other value becomes the output `result`. Steps run
-    concurrently unless one uses another's result or is ordered with `Planned.after`.
+    The function's parameters become the flow's params, and its docstring the description.
+
+    An `async def` runs as ordinary Python, and each step that it awaits is durable. It is replayed after a crash, so it
+    must be deterministic and leave I/O to tasks. Its return value is the output `result`.
+
+    A `def` runs once, at compile time, to declare a DAG. Steps run concurrently unless one uses another's result or is
+    ordered with `Planned.after`. Return a dict to name the outputs; any other value becomes the output `result`.
 
     Args:
-        function: A synchronous function, or the path of a `.toml` file relative to the calling module.
+        function: A function, or the path of a `.toml` file relative to the calling module.
         **keys: Top-level settings, as in a flow file: `version`, `timeout`, `resources`, `schedules` and so on.
 
     Example::
 
         @flow(timeout="1h")
-        def crawl(urls: list[str]):
-            pages = fetch.map(urls, max_parallel=8)
-            return {"summary": summarize(pages)}
+        async def crawl(urls: list[str]) -> str:
+            pages = await fetch.map(urls, max_parallel=8)
+            return await summarize(pages) if any(pages) else "nothing found"
     """
     if isinstance(function, str):
         return FlowFile(function)
