@@ -28,10 +28,10 @@ CODES: tuple[Code, ...] = (
         "GR602",
         "run-time value used at compile time",
         """
-        A flow function runs once, at compile time, to declare its steps. Task results and params are placeholders at
-        that point. You can pass them to steps and use them in comparisons and arithmetic, but not in `if`, `for`,
-        `len()` or f-strings. Use `when` for conditions, `.map()` or `.repeat()` for loops, and a task for anything
-        else. This error stops the flow function, so it may hide later ones.
+        A `def` flow runs once, at compile time, to declare its steps. Task results and params are placeholders at that
+        point, so they do not work in `if`, `for`, `len()` or f-strings. Make the flow an `async def` and await its
+        steps: it then runs as ordinary Python. To keep a DAG, use `when` for conditions, `.map()` or `.repeat()` for
+        loops, and a task for anything else. This error stops the flow function, so it may hide later ones.
         """,
         """
         from graft import flow, shell
@@ -48,9 +48,10 @@ CODES: tuple[Code, ...] = (
 
 
         @flow
-        def deploy(env: str):
-            shell("backup", "make backup", when=env == "production")
-            shell("deploy", "make deploy")
+        async def deploy(env: str):
+            if env == "production":
+                await shell("make backup")
+            await shell("make deploy")
         """,
         language="python",
     ),
@@ -88,7 +89,8 @@ CODES: tuple[Code, ...] = (
         """
         A flow is serialized, and its steps run in other processes. Tasks must therefore be defined at module level, and
         values must be numbers, strings, lists, dicts, dates or records such as dataclasses. This code is also reported
-        when a file has no flow, or has several and none was selected with `file.py:flow`.
+        when a flow is a generator, or when a file has no flow, or has several and none was selected with
+        `file.py:flow`. An async flow's steps are checked only as it runs.
         """,
         """
         from graft import flow, task
@@ -136,10 +138,11 @@ CODES: tuple[Code, ...] = (
     ),
     code(
         "GR606",
-        "call is evaluated only at compile time",
+        "nondeterministic call in a flow function",
         """
-        A flow function runs once, at compile time. The current time, a random number or a network response becomes a
-        constant in the plan, shared by every scheduled run. Move the call into a task, or pass the value as a param.
+        An async flow is replayed, and the current time or a random number would differ each time. Use `graft.now()`,
+        `graft.random()` or `graft.uuid4()`. A `def` flow runs once, at compile time, so the value becomes a constant in
+        the plan, shared by every scheduled run. In either kind, you can move the call into a task, or pass a param.
         """,
         """
         from datetime import date
@@ -167,8 +170,9 @@ CODES: tuple[Code, ...] = (
         "GR607",
         "`try` around steps",
         """
-        A flow function only declares steps, so `except` never sees their failures, and steps in a `finally` clause
-        start immediately. Use `.catch()` or `finally_()`. If the `try` guards other code, move the steps out of it.
+        A `def` flow only declares steps, so `except` never sees their failures, and steps in a `finally` clause start
+        immediately. Make the flow an `async def` and await its steps, or use `.catch()` or `finally_()`. If the `try`
+        guards other code, move the steps out of it.
         """,
         """
         from graft import flow, shell
@@ -198,8 +202,8 @@ CODES: tuple[Code, ...] = (
         "loop-carried variable",
         """
         The body of a repeated or mapped scope runs once, at compile time, so a Python variable that it updates has its
-        initial value in every iteration. Declare it in `carry`, and assign it on the scope instead. Map items are
-        independent, so combine their results after the scope.
+        initial value in every iteration. Write the loop in an `async def` flow, or declare the variable in `carry` and
+        assign it on the scope. Map items are independent, so combine their results after the scope.
         """,
         """
         from graft import flow, index, scope, value

@@ -16,7 +16,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
 from graft_dsl.python.recording import NodeField, RecordedNode
-from graft_dsl.python.references import Misuse, Reference, is_internal
+from graft_dsl.python.references import Misuse, Reference, async_or, is_internal
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.python.sources import statements_at
 
@@ -244,7 +244,7 @@ def reject_carried(scope: RecordedNode, *, is_map: bool) -> None:
     unit = "item" if is_map else "iteration"
     raise Misuse(
         f"`{text}` changes in the scope `{scope.name}`, but every {unit} would start with its initial value",
-        advice,
+        advice if is_map else async_or(advice),
         code="GR608",
     )
 
@@ -260,7 +260,7 @@ def reject_self_feeding(step: RecordedNode, until: Any) -> None:
         for text in sorted(accesses.written & accesses.read_first.keys()):
             raise Misuse(
                 f"every iteration of `{step.name}` would get the initial value of `{text}`",
-                f"{_carry_hint('loop', text)}; otherwise assign the result to another name",
+                async_or(f"{_carry_hint('loop', text)}; otherwise assign the result to another name"),
                 code="GR608",
             )
 

@@ -896,6 +896,8 @@ def _unserializable_hint(value: Any) -> str:
     if isinstance(value, Task):
         name = value.function.__name__
         return f"call `{name}(…)` to use its result, or pass it to `.catch(…, to={name})` as a handler"
+    if inspect.iscoroutine(value):
+        return "make the flow an `async def` and `await` it, or add `@task` to its function"
     if type(value).__module__.partition(".")[0] in ("numpy", "pandas", "polars", "pyarrow"):
         return "pass it to the flow as a param, or create it inside a task"
     return "pass numbers, strings, lists, dicts or dataclasses; create other objects inside a task"

@@ -25,10 +25,10 @@ from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.locations import WHOLE, WrittenLocation
-from graft_dsl.python.references import Misuse, Reference, is_internal
+from graft_dsl.python.references import Misuse, Reference, async_or, is_internal
 from graft_dsl.python.scope_variables import expression
 from graft_dsl.python.snapshots import PACKAGE
-from graft_dsl.python.sources import Position, definition_of, nodes_of, span_of
+from graft_dsl.python.sources import Definition, Position, definition_of, nodes_of, span_of
 from graft_dsl.python.steps import Task
 
 ALL: Final = frozenset({"*"})
@@ -46,7 +46,7 @@ _NAMES: Final = frozenset(NONDETERMINISTIC).union(*NONDETERMINISTIC.values())
 
 _PLANNING: Final = (f"{PACKAGE}.steps", f"{PACKAGE}.verbs")
 _NO_STEPS: Final = ("Param", "Retry", "flow", "secret", "task")
-_TRY: Final = "use `step.catch(Error, to=handler)` for `except`, `with finally_():` for `finally`"
+_TRY: Final = async_or("use `step.catch(Error, to=handler)` for `except`, `with finally_():` for `finally`")
 _TYPE_PATTERNS: Final = (ast.MatchClass, ast.MatchMapping, ast.MatchSequence, ast.MatchSingleton)
 _IN_TASK: Final = "move this test into a `@task`"
 
@@ -77,12 +77,12 @@ class _Reader:
     """The walk through one function. `types` has the declared type of each variable that holds a reference."""
 
     function: Callable[..., Any]  # supplies the file and the globals
-    definition: ast.FunctionDef
+    definition: Definition
     types: dict[str, PythonType]
     is_helper: bool = False
     mistakes: dict[WrittenLocation, LintFinding] = field(factory=dict)
     calls: set[Any] = field(factory=set)  # those already followed
-    nested: dict[str, ast.FunctionDef] = field(factory=dict, init=False)
+    nested: dict[str, Definition] = field(factory=dict, init=False)
     bindings: Counter[str] = field(factory=Counter, init=False)
     dependencies: set[str] = field(factory=set, init=False)  # variables used only to order steps
 
@@ -236,7 +236,7 @@ class _Reader:
 
 def _too_early(word: str, tested: ast.expr, advice: str) -> Misuse:
     return Misuse(
-        f"`{word}` is evaluated when the flow is compiled, before `{ast.unparse(tested)}` has a value", advice
+        f"`{word}` is evaluated when the flow is compiled, before `{ast.unparse(tested)}` has a value", async_or(advice)
     )
 
 

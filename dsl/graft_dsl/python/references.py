@@ -55,6 +55,7 @@ AS_VARIABLE: Final = """pass it as a variable: `shell('echo "$NAME"', env={"NAME
 _IN_HINT: Final = "use `expression('x in y', x=…, y=…)`"
 _IN_TASK: Final = "move this computation into a `@task`"
 _PRINT: Final = "a flow function cannot print a result; print it in a `@task`"
+MAKE_ASYNC: Final = "make the flow an `async def` and `await` its steps"
 _STATEMENTS: Final[dict[str, str]] = {
     "if": "pass `when=…` to the conditional steps",
     "elif": "pass `when=…` to the conditional steps",
@@ -72,6 +73,11 @@ _UNGROUPED: Final = re.compile(r"(?:[<>]=?|[=!]=)\s*[^\s(),]+\s*[&|]|[&|]\s*[^\s
 """`a > 1 & b > 1`, which Python reads as `a > (1 & b) > 1`."""
 _DATE_METHODS: Final = frozenset({"date", "isoformat", "strftime", "timestamp", "total_seconds", "weekday"})
 _COLUMN: Final = re.compile(r"\[(\w+)(?:\.(\w+)|\[['\"](\w+)['\"]\]) for \1 in ([^\[\] ]+)\]")
+
+
+def async_or(hint: str) -> str:
+    """Return the hint for Python control flow, given the alternative that a DAG has."""
+    return f"{MAKE_ASYNC}, or {hint}"
 
 
 def _runtime_value_error(reason: str, hint: str) -> Misuse:
@@ -200,20 +206,20 @@ class Reference:
         line = _caller_line()
         word = next(iter(line.split()), "")
         if word in _STATEMENTS:
-            raise _runtime_value_error(f"cannot be used as the condition of `{word}`", _STATEMENTS[word])
+            raise _runtime_value_error(f"cannot be used as the condition of `{word}`", async_or(_STATEMENTS[word]))
         if _UNGROUPED.search(line):
             raise _runtime_value_error(
                 "was used as a bool, because `&` and `|` bind tighter than comparisons",
                 "add parentheses: `(a > 1) & (b > 1)`",
             )
         if _MEMBERSHIP.search(line) and " for " not in line:
-            raise _runtime_value_error("cannot be used with `in`", _IN_HINT)
+            raise _runtime_value_error("cannot be used with `in`", async_or(_IN_HINT))
         if (logic := _LOGIC.search(line)) and " if " not in line:
             hint = "use `&`, `|` and `~` instead of `and`, `or` and `not`, with parentheses: `(a > 1) & (b > 1)`"
-            raise _runtime_value_error(f"cannot be used with `{logic[1]}`", hint)
+            raise _runtime_value_error(f"cannot be used with `{logic[1]}`", async_or(hint))
         called = _TESTING_BUILTIN.search(line)
         hint = f"use `fn.{called[1]}(…)`" if called else "use `when=…` or `expression('x if y else z', …)`"
-        raise _runtime_value_error("cannot be converted to a bool", hint)
+        raise _runtime_value_error("cannot be converted to a bool", async_or(hint))
 
     _unpack: ClassVar[Callable[[Tree, bool], list[Reference] | None]]  # set by the package: it needs the recorded steps
 
@@ -231,16 +237,18 @@ class Reference:
         hint = f"{_MAP_HINT}; to aggregate, use a function such as `fn.sum(…)` or `fn.join(…)`"
         if match := _COLUMN.search(_caller_line()):
             hint = f'use `{match[4]}.column("{match[2] or match[3]}")`'
-        raise _runtime_value_error("cannot be iterated", hint)
+        raise _runtime_value_error("cannot be iterated", async_or(hint))
 
     def __repr__(self) -> str:
         return _REPR  # for debuggers; `simplified` keeps it out of plans
 
     __len__ = _unsupported("cannot be passed to `len`", "use `fn.len(…)`")
-    __contains__ = _unsupported("cannot be used with `in`", _IN_HINT)
+    __contains__ = _unsupported("cannot be used with `in`", async_or(_IN_HINT))
     __int__ = _unsupported("cannot be converted to an int", "use `fn.int(…)`")
     __index__ = _unsupported(
-        "cannot be used as an integer", _IN_TASK, range="use `fn.range(…)`, and `work.map(fn.range(…))` to loop"
+        "cannot be used as an integer",
+        _IN_TASK,
+        range=async_or("use `fn.range(…)`, and `work.map(fn.range(…))` to loop"),
     )
     __float__ = _unsupported("cannot be converted to a float", _IN_TASK, float="use `fn.float(…)`")
     __round__ = _unsupported("cannot be passed to `round`", "use `fn.round(…)`")
@@ -251,7 +259,7 @@ class Reference:
         "cannot be a dict key or set member",
         "use `expression('x in y', …)`, `expression('y[x]', …)` or `expression('{x: y}', …)`",
     )
-    __await__ = _unsupported("cannot be awaited", "remove `await`: steps wait for their inputs automatically")
+    __await__ = _unsupported("cannot be awaited", "make the flow itself an `async def`, or remove `await`")
 
     __add__, __radd__ = _binary("+"), _binary("+", is_swapped=True)
     __sub__, __rsub__ = _binary("-"), _binary("-", is_swapped=True)

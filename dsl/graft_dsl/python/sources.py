@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
+Definition = ast.FunctionDef | ast.AsyncFunctionDef
 Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0
 
 
@@ -23,12 +24,12 @@ def nodes_of(function: Callable[..., Any]) -> list[ast.AST]:
     return [node for line in definition.body for node in ast.walk(line)] if definition else []
 
 
-def definition_of(function: Callable[..., Any]) -> ast.FunctionDef | None:
+def definition_of(function: Callable[..., Any]) -> Definition | None:
     """Return the `def` statement of a function, or None if its file cannot be read."""
     code = function.__code__
     for node in _statements(text_of(function)):
         if (
-            isinstance(node, ast.FunctionDef)
+            isinstance(node, Definition)
             and node.name == function.__name__
             and min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)]) == code.co_firstlineno
         ):

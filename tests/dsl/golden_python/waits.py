@@ -1,8 +1,21 @@
-"""A flow function that is a coroutine."""
+"""Async flows, and `await` in the other kind."""
+
+import asyncio
+import time
 
 from graft import flow, shell
 
 
 @flow
 async def waits(id: str):
-    await shell("true")
+    if await shell("true") is None:
+        await shell("date", env={"NOW": time.time()})
+
+
+async def helper():
+    return await shell("true")
+
+
+@flow
+def awaits_in_a_helper():
+    return asyncio.run(helper())
