@@ -10,6 +10,8 @@ def reply_to(messages):
     """Look up the order that the first message names, refund it, and then answer."""
     order = re.search(r"\b[A-Z]\d+\b", messages[0]["content"])
     result = json.loads(messages[-1]["content"]) if messages[-1]["role"] == "tool" else {}
+    if "refused" in result:
+        return {"content": "I cannot refund that order."}
     if order is None or "error" in result:
         return {"content": "I cannot find that order."}
     if "refunded" in result:
