@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow  # imports the libraries that the flows use
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^( *)```(\w+)(?: file=(\S+))?[^\n]*\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
-PYTHON_FLOW = re.compile(r"^@(?:graft\.)?flow\b.*?^def (\w+)", re.MULTILINE | re.DOTALL)
+PYTHON_FLOW = re.compile(r"^@(?:graft\.)?flow\b.*?^(?:async )?def (\w+)", re.MULTILINE | re.DOTALL)
 TOML_FLOW = re.compile(r"^\[?nodes[.\]]", re.MULTILINE)
 PAGES = [page for page in sorted((ROOT / "docs").rglob("*.md")) if " file=" in page.read_text()]
 EXAMPLES = [path for path in sorted((ROOT / "examples").iterdir()) if path.is_dir()]

@@ -44,12 +44,13 @@ def _read_tree(directory: Traversable, prefix: str) -> list[tuple[str, str]]:
 TEMPLATES: dict[str, Template] = {
     template.name: template
     for template in (
+        Template("async", "ordinary Python with durable steps: a map, a branch, an approval", "flow.py"),
         Template("hello", "three steps: a command, an expression, a file"),
         Template("etl", "a data pipeline with Python steps: load, fan out, report"),
         Template("ci", "a release pipeline with shell steps: test, build, publish, roll back"),
         Template("saga", "reserve, charge and ship, with compensation on failure"),
         Template("nightly", "a scheduled backup: archive, verify, prune"),
         Template("agent", "a tool-calling agent loop with Python steps"),
-        Template("python", "a flow written in Python: tasks, a map, a report", "flow.py"),
+        Template("python", "a DAG written in Python: tasks, a map, a report", "flow.py"),
     )
 }

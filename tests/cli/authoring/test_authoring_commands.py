@@ -254,7 +254,7 @@ def test_explain_a_code(graft: Graft) -> None:
 def test_new_creates_runnable_flow(graft: Graft, tmp_path: Path, template: str) -> None:
     made = graft("new", "demo", "--template", template)
     assert made.code == 0
-    main = "demo/flow.py" if template == "python" else "demo/flow.toml"
+    main = f"demo/{TEMPLATES[template].main}"
     assert f"run it with `graft run {main}`\n" in made.err
     assert main.endswith(".py") or graft("fmt", "--check", main).code == 0
     assert graft("run", "demo").code == 0

@@ -7,6 +7,7 @@ from pathlib import Path
 from shlex import quote
 
 import click
+from click.core import ParameterSource
 
 from graft.api import exit_codes
 from graft.app.files import TESTS_SUFFIX, write_file
@@ -34,7 +35,10 @@ def _templates(ctx: click.Context, param: click.Parameter, incomplete: str) -> l
 )
 @click.option("--list", "list_them", is_flag=True, help="List the templates.")
 def command(name: str | None, template: str, list_them: bool) -> int:
-    """Create the directory NAME with a runnable flow."""
+    """Create the directory NAME with a runnable flow.
+
+    To write it in ordinary Python, use `--template async`. The default is a DAG in TOML.
+    """
     from graft_dsl import TEMPLATES
 
     if list_them:
@@ -55,6 +59,8 @@ def command(name: str | None, template: str, list_them: bool) -> int:
     for path, text in files.items():
         write_file(directory / path, text)
         note(f"wrote {directory / path}")
+    if click.get_current_context().get_parameter_source("template") is ParameterSource.DEFAULT:
+        note("for a flow in ordinary Python, use `--template async`")
     note(f"run it with `graft run {quote(str(directory / TEMPLATES[template].main))}`")
     if any(path.endswith(TESTS_SUFFIX) for path in files):
         note(f"test it with `graft test {quote(str(directory))}`")
