@@ -706,7 +706,7 @@ _project_files: Final[dict[str, bool]] = {}
 
 def _is_project_file(file: str) -> bool:
     if (known := _project_files.get(file)) is None:
-        known = _project_files[file] = is_project_code(file) and not file.startswith("<frozen")
+        known = _project_files[file] = is_project_code(file) and not file.startswith(("<frozen", "<string>"))
     return known
 
 

@@ -1,7 +1,8 @@
 """A flow's `[sim]` settings, which are not part of the plan or its hash.
 
 Steps are named by their path without item indexes, so `ship/label` covers `ship[3]/label`. A step's undo is
-`charge.undo` and its check is `charge/check`.
+`charge.undo` and its check is `charge/check`. The steps of an async flow are not known in advance, and are named
+without any prefix or number: `quote` covers `quote-2` and `child/quote`.
 
 Mocks can use the service models that are declared here and implemented in `graft.sim.flow.models`. Invariants read
 their fields, as in `world.payments.charges`.
@@ -9,6 +10,7 @@ their fields, as in `world.payments.charges`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal
 
@@ -116,6 +118,24 @@ def fault_kinds(name: str) -> tuple[str, ...]:
 FREEZE: Final = "freeze"
 LOST_REPLY: Final = "lost_reply"
 NO_ANSWER: Final = "no_answer"
+SLOW: Final = "slow"  # a step of an async flow loses a race
+VARIED: Final = "value"  # it returns another generated value
+
+_CALL_NAME: Final = re.compile(r"[\w-]+(?<!-)(\.undo)?(/check)?")
+OCCURRENCE: Final = re.compile(r"(-\d+(@\d+)?|@\d+)(?=\.undo|/|$)")
+"""The suffix of a duplicated node, or of a call after the first or after a restart."""
+
+
+def is_call_name(name: str) -> bool:
+    """Return whether a step of an async flow may have this name."""
+    return bool(_CALL_NAME.fullmatch(name)) and not OCCURRENCE.search(name)
+
+
+class CallResults(dict[str, Type]):
+    """The `Simulation.results` of a flow that is or contains an async flow, in which any call is a known step."""
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(name) or (isinstance(name, str) and is_call_name(name))
 
 
 MAX_STEPS: Final = 50_000

@@ -1,9 +1,9 @@
 """Tools for testing flows.
 
-`play` runs a flow in memory with mocked steps. `@simulate` runs it on a simulated cluster with fault injection, and
-`fault_plans` lets Hypothesis choose the faults. `StepEffect` and `Declined` support models of external services, and
-`plan_text` supports snapshot tests. The pytest plugin collects `*.flowtest.toml` files. `ExecutorContract` tests
-executor plug-ins, and `TransportContract` custom transports.
+`play` runs a flow in memory with mocks, and with a `Signal` or an `Approval` for each wait. `@simulate` runs it on a
+simulated cluster with fault injection, and `fault_plans` lets Hypothesis choose the faults. `StepEffect` and `Declined`
+support models of external services, and `plan_text` supports snapshot tests. The pytest plugin collects
+`*.flowtest.toml` files. `ExecutorContract` tests executor plug-ins, and `TransportContract` custom transports.
 
 Names are loaded lazily, because pytest imports this package wherever Graft is installed.
 """
@@ -14,6 +14,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from graft.app.simulation.played_runs import Approval, Signal, StepCall
     from graft.sim.flow.models import Declined, StepEffect
     from graft.sim.flow.world import FlowResult
     from graft.testing.executor_contract import ExecutorContract
@@ -24,11 +25,14 @@ if TYPE_CHECKING:
     from graft.testing.transport_contract import TransportContract
 
 _MODULES = {
+    "Approval": "graft.app.simulation.played_runs",
     "Declined": "graft.sim.flow.models",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
     "PlayedRun": "graft.testing.mock_runs",
+    "Signal": "graft.app.simulation.played_runs",
+    "StepCall": "graft.app.simulation.played_runs",
     "StepEffect": "graft.sim.flow.models",
     "TransportContract": "graft.testing.transport_contract",
     "fault_plans": "graft.testing.plans",
@@ -38,11 +42,14 @@ _MODULES = {
 }
 
 __all__ = [
+    "Approval",
     "Declined",
     "ExecutorContract",
     "FaultPlan",
     "FlowResult",
     "PlayedRun",
+    "Signal",
+    "StepCall",
     "StepEffect",
     "TransportContract",
     "fault_plans",

@@ -3,33 +3,41 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from attrs import field, frozen
 
-from graft.app.analysis.suggestions import closest
-from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, run_mocked
-from graft.errors import UsageError
-from graft.plan.hooks import step_name as hook_name
-from graft.plan.sim_settings import Expectation
-from graft.sim.flow.invariants import StepMeasures, planned_steps
+from graft.app.simulation.mocked_flows import CallingLine, NamedFlow
+from graft.app.simulation.played_runs import (
+    Approval,
+    Duration,
+    Mocks,
+    PlayedWorld,
+    Signal,
+    StepCall,
+    StepName,
+    play_flow,
+    restore_result,
+)
+from graft.errors import GraftError
 
 
 @frozen
 class PlayedRun:
     """The result of `play`.
 
-    Methods accept step names as `graft test` does (`charge`, `ship/label`, `charge.undo`), and raise `UsageError` for
-    an unknown name.
+    Methods accept a task, or a step name as `graft test` does (`charge`, `ship/label`, `charge.undo`). They raise
+    `UsageError` for an unknown name.
 
     Attributes:
-        status: The status of the run.
+        status: The status of the run, which is `running` if it has not finished.
         outputs: The outputs of the run.
         errors: The error types that the run failed with.
         steps: The final status of each step, by path.
         seconds: The duration in virtual time.
         story: The lines of the trace.
+        calls: Each attempt of a task, a command or a request, in the order of starting.
     """
 
     status: str
@@ -38,52 +46,83 @@ class PlayedRun:
     steps: Mapping[str, str]
     seconds: float
     story: tuple[str, ...]
-    _deeds: StepMeasures = field(repr=False, eq=False)
-    _names: frozenset[str] = field(repr=False, eq=False)
+    calls: tuple[StepCall, ...]
+    _flow: NamedFlow = field(repr=False, eq=False)
+    _world: PlayedWorld = field(repr=False, eq=False)
 
-    def count(self, step: str) -> int:
+    def result(self) -> Any:
+        """Return what the flow has returned, or raise the exception that it has failed with.
+
+        Raises:
+            GraftError: If the run has not finished, or has neither a result nor an error.
+        """
+        if (error := self._world.exception()) is not None:
+            raise error
+        if self.status != "succeeded":
+            raise GraftError(f"the run is {self.status}, so it has no result", hint=self.story[-1])
+        return restore_result(self._flow, self._world, self.outputs)
+
+    def arguments(self, step: StepName) -> list[dict[str, Any]]:
+        """Return the arguments of each attempt of a step. See `StepCall`."""
+        return [call.arguments for call in self._world.calls_of(step)]
+
+    def count(self, step: StepName) -> int:
         """Count a step's side effects. Effects with the same idempotency key count once."""
-        return self._deeds.count(self._check_name(step))
+        return sum(map(self._world.checker.measures.count, self._names(step)))
 
-    def effects(self, step: str) -> int:
+    def effects(self, step: StepName) -> int:
         """Count a step's side effects, including repeats."""
-        return self._deeds.effects(self._check_name(step))
+        return sum(map(self._world.checker.measures.effects, self._names(step)))
 
-    def attempts(self, step: str) -> int:
+    def attempts(self, step: StepName) -> int:
         """Count a step's attempts."""
-        return self._deeds.attempts(self._check_name(step))
+        return sum(map(self._world.checker.measures.attempts, self._names(step)))
 
-    def in_order(self, first: str, second: str) -> bool:
+    def in_order(self, first: StepName, second: StepName) -> bool:
         """Return whether `first` took effect before `second`, or `second` never took effect."""
-        return self._deeds.is_in_order(self._check_name(first), self._check_name(second))
+        is_in_order, earlier = self._world.checker.measures.is_in_order, self._names(first) or [""]
+        return all(any(is_in_order(name, later) for name in earlier) for later in self._names(second))
 
-    def _check_name(self, step: str) -> str:
-        if step not in self._names:
-            suggestions = closest(step, sorted(self._names))
-            raise UsageError(
-                f"unknown step `{step}`", hint=f"did you mean `{suggestions[0]}`?" if suggestions else None
-            )
-        return step
+    def _names(self, step: StepName) -> list[str]:
+        if isinstance(step, str):
+            return [self._world.check_name(step)]
+        return sorted({call.step for call in self._world.calls_of(step)})
 
 
 def play(
-    flow: NamedFlow, *, params: Mapping[str, Any] | None = None, mock: Mapping[str, Mapping[str, Any]] | None = None
+    flow: NamedFlow,
+    *,
+    params: Mapping[str, Any] | None = None,
+    mock: Mapping[Any, Any] | None = None,
+    real: bool = False,
+    answers: Sequence[Signal | Approval] | None = None,
+    until: Duration | None = None,
 ) -> PlayedRun:
-    """Run a flow once in memory, with mocked steps and virtual time.
+    """Run a flow once in this process, on the real engine and in virtual time.
 
     Args:
         flow: The flow to run.
         params: Values for the flow's params.
-        mock: Step behavior in the form of `[sim.mock]`, such as `{"charge": {"returns": "ch_1"}}`.
+        mock: A mock for each task or step name. It is a function, or a dict in the form of `[sim.mock]`, such as
+            `{"returns": "ch_1", "latency": "2m"}`, whose `returns` may be a function too. The function gets a task's
+            arguments, or those keys of `StepCall.arguments` that it names.
+        real: Call the tasks that have no mock, instead of generating their results. Commands and requests never run.
+        answers: The only signals and approvals that the run gets. By default, every wait is answered.
+        until: Stop after this much virtual time, if the run has not finished. The default is 400 days.
 
     Raises:
         InvalidFlow: If the flow does not compile, or a mock does not match it.
+        UsageError: If a mock or an answer is invalid, or names an unknown step.
+        AssertionError: If an assertion in a mock fails. The flow cannot catch that.
+
+    Example::
+
+        run = play(order, params={"item": "pen"}, mock={charge: lambda card, cents: "ch_1"}, answers=[Signal("card")])
+        assert run.result() == "ch_1"
     """
     frame = sys._getframe(1)
     caller = CallingLine(frame.f_code.co_filename, frame.f_lineno)
-    compiled = compile_mocked(str(flow), params or {}, mock or {}, caller)
-    result = run_mocked(compiled, Expectation())
-    hooks = (hook_name(hook.name) for hook in compiled.plan.hooks)
+    world, result = play_flow(flow, params or {}, Mocks.of(mock or {}), answers, caller, real=real, until=until)
     return PlayedRun(
         status=result.run.status,
         outputs=result.outputs,
@@ -91,6 +130,7 @@ def play(
         steps={path: end.status for path, end in result.steps.items()},
         seconds=result.seconds,
         story=tuple(line.text for line in result.run.story),
-        deeds=result.effects,
-        names=frozenset((*planned_steps(compiled.plan), *hooks, *result.effects.started_tasks)),
+        calls=tuple(world.calls),
+        flow=flow,
+        world=world,
     )

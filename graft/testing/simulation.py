@@ -163,14 +163,15 @@ class simulate:
         """
         self._is_used = True
         try:
-            return self._simulate(claim)
+            tested = TestedFlow.of(
+                self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
+            )
+            with closing(tested.simulator):
+                return self._simulate(tested, claim)
         finally:
             shared_view.discard()
 
-    def _simulate(self, claim: Callable[[FlowResult], object]) -> FlowSweep:
-        tested = TestedFlow.of(
-            self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
-        )
+    def _simulate(self, tested: TestedFlow, claim: Callable[[FlowResult], object]) -> FlowSweep:
         sweep = FlowSweep()
         simulator = evolve(
             tested.simulator,

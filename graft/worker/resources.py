@@ -67,6 +67,8 @@ class Pausable(Protocol):
 class WorkerResources:
     """A worker's shared resources. `background` runs the tasks that outlive an attempt."""
 
+    is_inline = False  # true in a simulation, whose attempts have neither threads nor an event loop
+
     def __init__(self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery) -> None:
         self.settings = settings
         self.pid = os.getpid()

@@ -25,6 +25,8 @@ from graft.plan.sim_settings import (
     MEASURES,
     MODELS,
     NO_ANSWER,
+    OCCURRENCE,
+    CallResults,
     FlowInvariant,
     HttpRoute,
     Mock,
@@ -32,6 +34,7 @@ from graft.plan.sim_settings import (
     RunSpec,
     Simulation,
     TaskEnvironment,
+    is_call_name,
     too_many_steps,
     world_name,
 )
@@ -154,6 +157,15 @@ def _steps_by_name(flow: FlowDecl) -> dict[str, SimulatedStep]:
     return steps
 
 
+def _has_calls(steps: dict[str, SimulatedStep]) -> bool:
+    """Return whether a flow has further steps, which an async flow creates as it runs."""
+    return any(step.node.keys.get("async_flow") for step in steps.values())
+
+
+def _is_call(name: str, steps: dict[str, SimulatedStep]) -> bool:
+    return name not in steps and is_call_name(name) and _has_calls(steps)
+
+
 # Checks
 
 
@@ -180,17 +192,26 @@ def check_simulation(flow: FlowDecl) -> None:
 
 def _report_unknown_step(flow: FlowDecl, name: str, steps: dict[str, SimulatedStep], at: At, **extra: Any) -> None:
     guess = next((path for path in steps if path.endswith(f"/{name}")), None) or flow.report.closest(name, steps)
+    if _has_calls(steps) and is_call_name(bare := OCCURRENCE.sub("", name).rpartition("/")[2]):
+        guess = bare
     hint = f"did you mean {quoted(guess)}?" if guess else None
     flow.report.error("GR507", f"unknown step {quoted(name)}", at, suggestion=hint, **extra)
 
 
 def _check_mock(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, SimulatedStep], name: str, mock: Any) -> None:
     at, step = ("sim", "mock", name), steps.get(name)
+    if _is_call(name, steps):
+        _check_call_mock(flow, typing, mock, at)
+        return
     if step is None:
         _report_unknown_step(flow, name, steps, at, part="key")
         return
     node = step.node
     if node.kind == BROKEN:  # already reported
+        return
+    if node.keys.get("async_flow"):
+        text = f"cannot mock {quoted(name)}: the function of an async flow always runs"
+        flow.report.error("GR022", text, at, part="key", suggestion="mock the tasks that it calls")
         return
     if node.kind not in (*TASK_KINDS, "wait"):
         text = f"cannot mock {quoted(name)}: a `{node.kind}` node has no external effects"
@@ -211,7 +232,16 @@ def _check_mock(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, Simula
         flow.report.error("GR023", "`real` requires a `python` step", (*at, "real"), part="key")
     if "model" in mock and node.kind == "wait":
         flow.report.error("GR023", "`model` does not apply to a `wait` step", (*at, "model"), part="key")
-    _check_failures(flow, node, mock, (*at, "fails"))
+    _check_failures(flow, node.kind, mock, (*at, "fails"))
+
+
+def _check_call_mock(flow: FlowDecl, typing: ExpressionTyper, mock: Any, at: tuple[str, ...]) -> None:
+    """Check the mock of a step of an async flow, whose kind and type are not known yet."""
+    for key in ("returns", "state", "next"):
+        if key in mock:
+            typing.type_of(None, None, mock[key])
+    is_wait = not mock.get("fails", {}).keys().isdisjoint(_WAIT_ERRORS)
+    _check_failures(flow, "wait" if is_wait else "python", mock, (*at, "fails"))
 
 
 def _check_state_update(flow: FlowDecl, typing: ExpressionTyper, step: SimulatedStep, name: str, update: Expr) -> None:
@@ -229,16 +259,16 @@ def _check_state_update(flow: FlowDecl, typing: ExpressionTyper, step: Simulated
             flow.report.error("GR302", text, ("sim", "mock", name, "state", field), part="key", suggestion=hint)
 
 
-def _check_failures(flow: FlowDecl, node: NodeDecl, mock: Any, at: At) -> None:
+def _check_failures(flow: FlowDecl, kind: str, mock: Any, at: At) -> None:
     probabilities: dict[str, float] = {}
-    own = _WAIT_ERRORS if node.kind == "wait" else (LOST_REPLY,)
+    own = _WAIT_ERRORS if kind == "wait" else (LOST_REPLY,)
     for name, chance in mock.get("fails", {}).items():
         try:
-            if node.kind == "wait" and name not in own:
+            if kind == "wait" and name not in own:
                 raise InvalidErrorType("a `wait` cannot fail with this error type")
             probabilities[name if name in own else canonical_type(name)] = chance
         except InvalidErrorType as error:
-            expected = " or ".join(map(quoted, _WAIT_ERRORS)) if node.kind == "wait" else 'a type such as "http.503"'
+            expected = " or ".join(map(quoted, _WAIT_ERRORS)) if kind == "wait" else 'a type such as "http.503"'
             flow.report.error("GR027", f"{quoted(name)}: {error}", (*at, name), part="key", expected=expected)
     if sum(probabilities.values()) > 1:
         flow.report.error("GR014", "the probabilities in `fails` add up to more than 1", at, part="key")
@@ -255,11 +285,11 @@ def _check_invariant(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, S
         measure = MEASURES[name]
         types[ref] = measure.gives
         named = arguments.split(" ", measure.steps)
-        unknown = [step for step in named[: measure.steps] if step not in steps]
+        unknown = [step for step in named[: measure.steps] if step not in steps and not _is_call(step, steps)]
         for step in unknown:
             _report_unknown_step(flow, step, steps, expr.at, span=ref_span(expr, ref))
         if name == "overlap" and not unknown:
-            key = _key_tree(typing, steps[named[0]], expr, ref, named[1]) if named[1:] else None
+            key = _key_tree(typing, steps.get(named[0]), expr, ref, named[1]) if named[1:] else None
             flow.sim["overlaps"][ref] = OverlapQuery(named[0], ref, key)
     checked = check(expr.parsed, ExpressionScope(types, {"outputs"}))
     for problem in checked.problems:
@@ -288,14 +318,14 @@ def _model_type(model: str) -> Any:
     return ("record", tuple((name, entry.type) for name, entry in MODELS[model].fields.items()))
 
 
-def _key_tree(typing: ExpressionTyper, step: SimulatedStep, expr: Expr, ref: str, key: str) -> Tree:
+def _key_tree(typing: ExpressionTyper, step: SimulatedStep | None, expr: Expr, ref: str, key: str) -> Tree:
     """Compile the key expression of `overlap()` in the step's scope."""
     parsed = parse_key(expr.parsed.text, ref_span(expr, ref) or (0, 1), key)
     written = Expr(parsed.tree, expr.at, expr.key, parsed=parsed)
     for problem in parsed.problems:
         typing.report_problem(None, None, written, problem, "")
     if not parsed.problems:
-        block, reader = (step.block, step.node) if step.is_own else (None, None)
+        block, reader = (step.block, step.node) if step is not None and step.is_own else (None, None)
         typing.type_of(block, reader, written)
     return written.tree
 
@@ -339,6 +369,7 @@ def _literal_value(expr: Expr) -> Any:
 def build_simulation(flow: FlowDecl) -> Simulation:
     """Build the simulation settings of a valid flow. Raises UsageError if it has too many steps."""
     sim, steps = flow.sim, _steps_by_name(flow)
+    results = {name: step.node.each or "any" for name, step in steps.items()}
     return Simulation(
         members=sim.get("members", 3),
         faults=tuple(dict.fromkeys(sim.get("faults", ()))),
@@ -350,7 +381,7 @@ def build_simulation(flow: FlowDecl) -> Simulation:
             for phase in INVARIANT_KINDS
             if phase in entry
         ),
-        results={name: step.node.each or "any" for name, step in steps.items()},
+        results=CallResults(results) if _has_calls(steps) else results,
         declared=frozenset(
             name
             for name, step in steps.items()

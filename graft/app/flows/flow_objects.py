@@ -98,6 +98,7 @@ def _constants(source: bytes) -> dict[str, Any]:
 if TYPE_CHECKING:
     from graft.plan.signature import Signature
     from graft_dsl.python.steps import FlowFunction
+    from graft_dsl.reader.sim_override import SimOverride
 
 _compiled: WeakKeyDictionary[FlowFunction, tuple[object, Compiled]] = WeakKeyDictionary()
 
@@ -119,7 +120,7 @@ def compile_object(flow: FlowFunction) -> Compiled:
 
         return store_task(task, base)
 
-    compiled = _compile(flow, base, target)
+    compiled = compile_in_process(flow, base, target)
     warn_of_reassigned_globals(tasks)
     return compiled
 
@@ -151,7 +152,7 @@ def display_data(flow: FlowFunction) -> dict[str, str]:
         return f"task{names.count(name) if names.count(name) > 1 else ''}:{name}"
 
     try:
-        plan = _compile(flow, base_of(flow), target).plan
+        plan = compile_in_process(flow, base_of(flow), target).plan
     except GraftError as error:
         return {"text/plain": str(error)}
     return {"text/plain": render_graph(plan, "text"), "image/svg+xml": render_graph(plan, "svg")}
@@ -161,7 +162,10 @@ def _function(task: Any) -> Any:
     return getattr(task, "__graft_function__", task)
 
 
-def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) -> Compiled:
+def compile_in_process(
+    flow: FlowFunction, base: Path, target_of: Callable[[Any], str], splice: SimOverride | None = None
+) -> Compiled:
+    """Compile a flow, given the function that names its tasks, and optionally a replacement for its `[sim]`."""
     hooks, functions = inspection(), {}
 
     @functools.cache
@@ -170,7 +174,7 @@ def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) ->
         return name
 
     documents = build_object(flow, base, evolve(hooks, target_of=target))
-    trace = base, functions, pickle.dumps(documents)
+    trace = base, functions, pickle.dumps(documents), splice
     if (previous := _compiled.get(flow)) and previous[0] == trace:
         return previous[1]
     imported: list[str] = []
@@ -184,7 +188,7 @@ def _compile(flow: FlowFunction, base: Path, target_of: Callable[[Any], str]) ->
             return inspector()(target, base)
 
         compiled = compile_documents(
-            documents, base, python=signature, flows=flow_builder(inspector), allow_outside=True
+            documents, base, python=signature, flows=flow_builder(inspector), splice=splice, allow_outside=True
         )
     if not (imported or compiled.declared.has_other_files):  # it depends on nothing but the trace
         _compiled[flow] = trace, compiled

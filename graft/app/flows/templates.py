@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from pathlib import Path
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from attrs import evolve
 
@@ -23,6 +23,7 @@ from graft.expressions.trees import free_vars
 from graft.plan import Node, Plan, Tree, encode
 from graft.plan.actions import FlowAction, PythonAction
 from graft.plan.signature import Signature
+from graft.plan.sim_settings import Simulation
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named
 from graft.usercode.param_validators import ParamValidator
@@ -42,7 +43,17 @@ _ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
 _templates: Final = LruCache[tuple[Any, ...], bytes](MAX_CACHED)
 
 
-def template_of(flow: FlowFunction, spec: StepSpec, secrets: Mapping[str, Any], base: Path) -> bytes:
+class Recorder(Protocol):
+    """A simulation, which calls functions in its own process and mocks the other steps."""
+
+    def target_of(self, task: Any) -> str: ...
+
+    def compiled(self, template: Plan, simulation: Simulation) -> None: ...
+
+
+def template_of(
+    flow: FlowFunction, spec: StepSpec, secrets: Mapping[str, Any], base: Path, recorder: Recorder | None = None
+) -> bytes:
     """Return the encoded template for a step of `flow`, which has declared `secrets`. Raises GraftError."""
     keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
     inherited = {key: option.value for key, option in keys.items()}
@@ -53,9 +64,10 @@ def template_of(flow: FlowFunction, spec: StepSpec, secrets: Mapping[str, Any], 
         base,
         text,
         fingerprint((inherited, secrets)),
+        recorder,
     )
     if (template := _templates.get(key)) is None:
-        plan = Context().run(_compile, flow, keys, spec, secrets, base)  # in which no flow is running
+        plan = Context().run(_compile, flow, keys, spec, secrets, base, recorder)  # in which no flow is running
         template = _templates.put(key, encode(plan))
     return template
 
@@ -87,14 +99,21 @@ def _empty() -> None:
 
 
 def _compile(
-    flow: FlowFunction, keys: dict[str, Argument], spec: StepSpec, secrets: Mapping[str, Any], base: Path
+    flow: FlowFunction,
+    keys: dict[str, Argument],
+    spec: StepSpec,
+    secrets: Mapping[str, Any],
+    base: Path,
+    recorder: Recorder | None,
 ) -> Plan:
     hooks, functions = inspection(base), dict[str, Any]()
     own = spec.target.function if isinstance(spec.target, Task) else None
 
     @functools.cache
     def target_of(task: Any) -> str:
-        functions[target := _target_of(task, base)] = getattr(task, "__graft_function__", task)
+        functions[target := recorder.target_of(task) if recorder else _target_of(task, base)] = getattr(
+            task, "__graft_function__", task
+        )
         return target
 
     def signature_of(function: Callable[..., Any]) -> Signature:
@@ -122,15 +141,19 @@ def _compile(
         validation = (lambda *_: {}) if is_async else hooks.validation_of
         inspector = evolve(hooks, target_of=target_of, signature_of=signature_of, validation_of=validation)
         documents = write_documents(recorded, inspector, base)
-        plan = compile_documents(documents, base, python=resolve, flows=build_sub_flow, allow_outside=True).plan
+        compiled = compile_documents(documents, base, python=resolve, flows=build_sub_flow, allow_outside=True)
     except Misuse as error:
         raise UsageError(str(error), hint=error.suggestion) from None
     except InvalidFlow as error:
         first: Any = next(item for item in error.diagnostics if getattr(item, "severity", "") == "error")
         expected = f"; expected {first.wanted}" if first.wanted else ""
         raise UsageError(f"invalid step `{spec.name}`: {first.message}{expected}", hint=first.suggestion) from None
+    plan = compiled.plan
     root = evolve(plan.root, nodes=(_with_arguments(plan.root.nodes[0], spec),), outputs=None)
-    return evolve(plan, blocks=(root, *plan.blocks[1:]))
+    plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
+    if recorder is not None:
+        recorder.compiled(plan, compiled.simulation)
+    return plan
 
 
 def _declare(spec: StepSpec) -> None:

@@ -241,7 +241,8 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
     tiers = [first]
     spans_regions = bool(first.simulator.scenario.cluster.setup.regions)  # which the full tier cannot simulate
     if options.has_both_tiers and not spans_regions and not first.simulator.baseline.findings:
-        tiers.append(TierRuns.of(compiled, evolve(options, tier=FULL)))
+        reruns = TierRuns.of(compiled, evolve(options, tier=FULL))
+        tiers.append(evolve(reruns, simulator=evolve(reruns.simulator, hash_seeds=None)))
         reporter.tier_ready(tiers[-1])
     for tier in tiers:
         tier.simulator.check_results()

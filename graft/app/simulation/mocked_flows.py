@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import linecache
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
+from graft.app.flows.flow_objects import base_of, compile_in_process
 from graft.app.flows.loading import compile_flow
 from graft.app.flows.validated_params import run_validators
 from graft.plan.python_types import is_model
-from graft.plan.sim_settings import Expectation
+from graft.plan.sim_settings import Expectation, Simulation
 from graft.plan.tags import describe, map_children, view
 from graft.plan.validators import without_validators
 from graft.sim.flow.cases import CaseResult, run_case
@@ -43,17 +44,32 @@ class CallingLine:
         return SourceLocation(self.name, self.line, start + 1, max(len(text), start + 1) + 1, text)
 
 
-def compile_mocked(flow: str, params: Mapping[str, Any], mock: Mapping[str, Any], caller: CallingLine) -> Compiled:
-    """Compile a flow with the given parameters and mocks. Raises the same errors as `compile_flow`."""
-    table = _to_flow_value({"params": params, "mock": mock})
-    return compile_flow(flow, splice=SimOverride(table, caller, {(SIM,): ()}), allow_outside=True)
+def compile_mocked(
+    flow: NamedFlow,
+    params: Mapping[str, Any],
+    mock: Mapping[str, Any],
+    caller: CallingLine,
+    target_of: Callable[[Any], str] | None = None,
+) -> Compiled:
+    """Compile a flow with the given parameters and mocks. Raises the same errors as `compile_flow`.
+
+    With `target_of`, which names its functions, a flow object is compiled in this process.
+    """
+    splice = SimOverride(to_flow_value({"params": params, "mock": mock}), caller, {(SIM,): ()})
+    if target_of is None or not isinstance(flow, FlowFunction):
+        return compile_flow(str(flow), splice=splice, allow_outside=True)
+    return compile_in_process(flow, base_of(flow), target_of, splice)
 
 
 def run_mocked(compiled: Compiled, expected: Expectation) -> CaseResult:
-    """Run a flow once with mocked steps, on its validated params. Invalid ones are kept: a test may omit fields."""
+    """Run a flow once with mocked steps, on its validated params."""
+    return run_case(without_validators(compiled.plan), validated(compiled), expected)
+
+
+def validated(compiled: Compiled) -> Simulation:
+    """Return the flow's settings with validated params. Invalid ones are kept: a test may omit fields."""
     simulation = compiled.simulation
-    params = {**simulation.params, **run_validators(compiled, simulation.params)[0]}
-    return run_case(without_validators(compiled.plan), evolve(simulation, params=params), expected)
+    return evolve(simulation, params={**simulation.params, **run_validators(compiled, simulation.params)[0]})
 
 
 def _is_library_value(value: Any) -> bool:
@@ -66,13 +82,13 @@ def _mocked_view(stored: Any, _: None = None) -> Any:
     return map_children(_mocked_view, opened)
 
 
-def _to_flow_value(value: Any) -> Any:
+def to_flow_value(value: Any) -> Any:
     """Convert enums, paths, records and exception classes to their flow-file representation."""
     if isinstance(value, type) and issubclass(value, BaseException):
         return f"python.{value.__name__}"
     if is_model(type(value)) or _is_library_value(value):
         return _mocked_view(encode(value))
     if (fields := fields_of(value)) is not None:
-        return {str(simplified(key)): _to_flow_value(item) for key, item in fields}
+        return {str(simplified(key)): to_flow_value(item) for key, item in fields}
     value = simplified(value)  # a set becomes a list
-    return list(map(_to_flow_value, value)) if isinstance(value, (list, tuple)) else value
+    return list(map(to_flow_value, value)) if isinstance(value, (list, tuple)) else value

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from attrs import evolve, frozen
 
 from graft.engine import Happened
 from graft.engine.records import NONE
-from graft.plan import Plan
+from graft.plan import ErrorRecord, Plan
 from graft.plan.error_types import matches
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation, Simulation
@@ -20,6 +20,9 @@ from graft.sim.flow.scenarios import prepare_scenario
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario
 from graft.statuses import FINAL
+
+if TYPE_CHECKING:
+    from graft.sim.in_process.program import Program
 
 INTERNAL_RULES: Final = frozenset({"no_end", "internal"})
 """The built-in invariants that also apply to test cases."""
@@ -49,7 +52,14 @@ class CaseResult:
 
 def run_case(plan: Plan, simulation: Simulation, expected: Expectation) -> CaseResult:
     """Run a test case. Raises `UsageError` if a required param is missing."""
-    world = _CaseWorld(prepare_scenario(plan, evolve(simulation, members=1, faults=())), FlowTrial(0))
+    return finish_case(CaseWorld(prepare_case(plan, simulation), FlowTrial(0)), expected)
+
+
+def prepare_case(plan: Plan, simulation: Simulation, program: Program | None = None) -> Scenario:
+    return prepare_scenario(plan, evolve(simulation, members=1, faults=()), program=program)
+
+
+def finish_case(world: CaseWorld, expected: Expectation) -> CaseResult:
     result = world.simulate()
     problems = [*_differences(world, expected)]
     problems += [finding.text for finding in result.findings if finding.rule in INTERNAL_RULES]
@@ -65,23 +75,27 @@ def run_case(plan: Plan, simulation: Simulation, expected: Expectation) -> CaseR
     )
 
 
-class _CaseWorld(FlowWorld):
+class CaseWorld(FlowWorld):
+    """A simulation that records how each step and the run have ended."""
+
     def __init__(self, scene: Scenario, trial: FlowTrial) -> None:
         super().__init__(scene, trial)
         self.ended: dict[str, StepEnd] = {}
         self.errors: list[str] = []
+        self.error: ErrorRecord | None = None
+        self.steps.has_exact_latency = scene.program is not None
 
     def _on_report(self, process: FlowMember, report: Happened) -> None:
         for scope, ordinal, status, reason, _ in report.events:
             if status in FINAL and (scope, ordinal) != (0, NONE):
                 self.ended[process.orchestrator.paths.path(report.run, scope, ordinal)] = StepEnd(status, reason)
             elif status in FINAL and not process.orchestrator.values.run(report.run).caller:
-                error = process.orchestrator.values.run(report.run).error
+                error = self.error = process.orchestrator.values.run(report.run).error
                 self.errors = [] if error is None else [leaf.type for leaf in error.leaves()]
         super()._on_report(process, report)
 
 
-def _differences(world: _CaseWorld, expected: Expectation) -> Iterator[str]:
+def _differences(world: CaseWorld, expected: Expectation) -> Iterator[str]:
     run = world.latest
     if run.status != expected.status:
         detail = f": {run.error}" if run.error else ""
@@ -94,13 +108,20 @@ def _differences(world: _CaseWorld, expected: Expectation) -> Iterator[str]:
             if (actual := outputs.get(name)) != value:
                 yield f"outputs.{name}: expected {_format_value(value)}, got {_format_value(actual)}"
     planned = {*world.scenario.planned, *(hook_name(hook.name) for hook in world.scenario.cluster.graph.plan.hooks)}
+    if (program := world.scenario.program) is not None:
+        planned |= program.mentioned_names()
     for name, status in expected.steps.items():
         key = name if "[" in name else step_name(name)
-        ended = sorted({end.status for path, end in world.ended.items() if key in (path, step_name(path))})
+        ended = sorted({end.status for path, end in world.ended.items() if key in _names_of(world, path)})
         if not ended and known_name(name, planned) not in planned:
             yield f"{name}: no such step"
         elif (actual := ended or ["pending"]) != [status]:
             yield f"{name}: expected {status}, got {' and '.join(actual)}"
+
+
+def _names_of(world: CaseWorld, path: str) -> tuple[str, ...]:
+    call = [] if world.scenario.program is None else [known_name(path, world.scenario.simulation.results)]
+    return path, step_name(path), *call
 
 
 def _format_value(value: Any) -> str:

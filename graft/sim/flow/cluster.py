@@ -102,6 +102,13 @@ class Tier(Protocol):
     def supervise(self, world: Any) -> AbstractContextManager[None]:
         """Enclose the run of a `FlowWorld` with the tier's own preparation and checks."""
 
+    @staticmethod
+    def importing(target: str) -> AbstractContextManager[object]:
+        """Enclose the import of an async flow's code."""
+
+    def isolate(self) -> AbstractContextManager[object]:
+        """Enclose an activation of an async flow, which must not notice the tier."""
+
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:
         """Call `begin` to start the members, then run events until `is_over` or the event budget is exhausted."""
 
@@ -116,6 +123,13 @@ class HeapTier:
         return FlowProcess(cluster, id, store, rng)
 
     def supervise(self, world: Any) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    @staticmethod
+    def importing(target: str) -> AbstractContextManager[object]:
+        return nullcontext()
+
+    def isolate(self) -> AbstractContextManager[object]:
         return nullcontext()
 
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:

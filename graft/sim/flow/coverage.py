@@ -49,6 +49,8 @@ class FlowCoverage:
     caught: set[tuple[str, str]] = Factory(set)  # (failed step, catch target)
     witnesses: set[str] = Factory(set)  # the ids of the conditions that exercised an invariant
     unchecked_undos: set[str] = Factory(set)  # the undos that a model had to trust
+    calls: dict[str, Node] = Factory(dict)  # the steps of async flows, and their undos and checks
+    gaps: set[Gap] = Factory(set)  # those that a single run shows
 
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
@@ -59,6 +61,8 @@ class FlowCoverage:
         self.caught |= other.caught
         self.witnesses |= other.witnesses
         self.unchecked_undos |= other.unchecked_undos
+        self.calls |= other.calls
+        self.gaps |= other.gaps
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
         return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)

@@ -123,7 +123,7 @@ def fault_points(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
     points = [_crash(member, point) for point in range(profile.point_count) for member in members]
     for paths, possible in ((profile.steps, STEP_FAULTS), (profile.prompted, {NO_ANSWER})):
         for path in paths:
-            mocked = [kind for kind, _ in simulation.mocks.get(step_name(path), Mock()).fails]
+            mocked = [kind for kind, _ in simulation.mocks.get(known_name(path, simulation.results), Mock()).fails]
             points += [_failure(path, kind) for kind in dict.fromkeys([*filter(possible.__contains__, kinds), *mocked])]
     return points
 

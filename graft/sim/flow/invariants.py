@@ -23,7 +23,15 @@ from graft.ids import HOOK_MARK
 from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
-from graft.plan.sim_settings import MAX_STEPS, FlowInvariant, InvariantKind, Simulation, mock_table, too_many_steps
+from graft.plan.sim_settings import (
+    MAX_STEPS,
+    CallResults,
+    FlowInvariant,
+    InvariantKind,
+    Simulation,
+    mock_table,
+    too_many_steps,
+)
 from graft.sim.flow.coverage import FlowCoverage
 from graft.sim.flow.models import ServiceModels, WrongUndo
 from graft.sim.flow.operands import abbreviate, measure_call, measure_calls, operand_values
@@ -43,6 +51,8 @@ RULES: Final[dict[str, str]] = {
     "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
     "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
     "no_end": "a run does not finish after all faults have healed",
+    "replay": "an async flow does not make the same calls, or reach the same result, when it is replayed",
+    "flow": "an async flow does something that fails it regardless of `except`, such as never awaiting a step",
     "calm": "a run does not succeed even without faults",
     "internal": "an internal error in Graft: please report it",
 }
@@ -93,6 +103,11 @@ class StepMeasures:
     @property
     def started_tasks(self) -> Iterable[str]:
         return self._ledger.nodes.keys()
+
+    @property
+    def started_steps(self) -> set[str]:
+        """The names of all steps that have had a status, including timers, waits and sub-flows."""
+        return {name for _, name in self._statuses}.union(self.started_tasks)
 
     def count(self, step: str) -> int:
         return self._ledger.count(step) + sum(name == step for _, name in self._answers)
@@ -234,7 +249,7 @@ class InvariantChecker:
         self._models, self._facts, self._line = models, facts, line
         self._witnesses = [witnesses(invariant) for invariant in simulation.invariants]
         self._reads_statuses = any(
-            function == "status" or (step in planned and planned[step].node.kind == "wait")
+            function == "status" or step not in planned or planned[step].node.kind == "wait"
             for invariant in simulation.invariants
             for function, steps in measure_calls(invariant.tree)
             for step in steps
@@ -253,13 +268,19 @@ class InvariantChecker:
 
     def check_effect(self, effect: SideEffect) -> None:
         """Check the invariants after a step took effect."""
-        planned = self._planned.get(effect.name)
         times = sum(other.key == effect.key and other.name == effect.name for other in self._effects.current())
-        if planned is not None and not effect.undoes and times > 1:
-            self._report_repeat(effect.name, planned.node)
+        if times > 1 and not effect.undoes and (planned := self._planned_step(effect)) is not None:
+            self._report_repeat(effect, planned.node)
         while self._models.wrong_undos:
             self._report_wrong_undo(self._models.wrong_undos.pop(0))
         self.check_invariants()
+
+    def _planned_step(self, effect: SideEffect) -> PlannedStep | None:
+        """Return the step that had an effect. One that an async flow has called is not in the plan."""
+        if isinstance(self._simulation.results, CallResults):
+            planned = self._planned.get(effect.name)
+            return PlannedStep(effect.node, planned is not None and planned.is_final)
+        return self._planned.get(effect.name)
 
     def _report_wrong_undo(self, undo: WrongUndo) -> None:
         effect, paths = undo.effect, {effect.key: effect.path for effect in self._effects.all}
@@ -274,7 +295,8 @@ class InvariantChecker:
         values = (("target", abbreviate(effect.target)), ("sent", abbreviate(effect.data)))
         self.add(Finding("wrong_undo", effect.step, text, hint, values=values))
 
-    def _report_repeat(self, name: str, node: Node) -> None:
+    def _report_repeat(self, effect: SideEffect, node: Node) -> None:
+        name = effect.name
         if node.effect == "once":
             self.add(
                 Finding(
@@ -286,7 +308,7 @@ class InvariantChecker:
                     else "limit `retry` to errors that guarantee the step had no effect",
                 )
             )
-        elif has_lasting_effect(node) and name not in self._simulation.declared:
+        elif has_lasting_effect(node) and not effect.is_declared:
             self.add(
                 Finding(
                     "repeated",
@@ -357,7 +379,7 @@ class InvariantChecker:
         if not any(effect.undoes and effect.run == run for effect in self._effects.all):
             return
         for effect in self._effects.uncompensated():
-            planned, mock = self._planned.get(effect.name), self._simulation.mocks.get(effect.name)
+            planned, mock = self._planned_step(effect), self._simulation.mocks.get(effect.name)
             if (
                 planned is None
                 or planned.is_final

@@ -17,6 +17,7 @@ from graft.engine.records import NONE, Step
 from graft.engine.suspects import MAY_HAVE_RUN
 from graft.errors import AbsentValue
 from graft.ids import StepKey
+from graft.plan import Node
 from graft.plan.actions import WaitAction
 from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation
 from graft.sim.flow.cluster import FlowCluster
@@ -24,7 +25,7 @@ from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
 from graft.sim.flow.runs import display_path
-from graft.sim.flow.steps import MockWorker, mocked_latency_us, recorded_value, step_name
+from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value, step_name
 from graft.sim.rng import stream
 
 READ_US: Final = 1_000_000  # minimum response time
@@ -53,13 +54,15 @@ class Operators:
         """Schedule the answer to a waiting step. The injected failure is `rejected`, `no_answer` or ""."""
         if failure == NO_ANSWER:
             return
-        mock, rng = self._simulation.mocks.get(step_name(path), Mock()), stream(self._seed, "answer", path)
+        name = known_name(path, self._simulation.results)
+        mock, rng = self._simulation.mocks.get(name, Mock()), stream(self._seed, "answer", path)
         delay = READ_US + rng.exponential(ANSWER_US)
         if (mocked_us := mocked_latency_us(mock, path, rng)) is not None:
-            delay = mocked_us
+            delay = mock.latency_ms * 1000 if self._steps.has_exact_latency and mock.latency_ms else mocked_us
         orchestrator = process.orchestrator
         path, step = orchestrator.paths.path(*key), orchestrator.engine.state.steps[key]
-        action = orchestrator.engine.state.node_of(step).action
+        node = orchestrator.engine.state.node_of(step)
+        action = node.action
         assert isinstance(action, WaitAction), f"{path} is not a wait step"
         if (known := self._known.answer(path, action, orchestrator.values.clock)) is not None:
             if known.took_us is not None:
@@ -68,7 +71,7 @@ class Operators:
                 answer = AnswerWait(key[0], path, *target, action.signal, outcome.value, note=outcome.source)
                 self.cluster.after(known.took_us, self._submit, answer)
             return
-        payload = self._payload(action, step_name(path))
+        payload = self._payload(node, action, name)
         if mock.recorded:
             recorded = recorded_value(mock.recorded, path)
             payload = recorded if action.signal else payload | recorded
@@ -90,12 +93,12 @@ class Operators:
         """Discard the scheduled answers after a forced failover, which may have lost their steps."""
         self._history += 1
 
-    def _payload(self, action: WaitAction, name: str) -> Any:
+    def _payload(self, node: Node, action: WaitAction, name: str) -> Any:
         """Return the form values of an approval, or the payload of a signal."""
         if action.signal:
-            return self._steps.result(name, _empty_lookup)
+            return self._steps.result(name, _empty_lookup, node=node)
         mock = self._simulation.mocks.get(name)
-        mocked = {} if mock is None or mock.returns is None else self._steps.result(name, _empty_lookup)
+        mocked = {} if mock is None or mock.returns is None else self._steps.result(name, _empty_lookup, node=node)
         mocked = self._steps.varied.get(name, "", mocked)
         missing = [field for field in action.fields if field.name not in mocked and field.default is None]
         return {
@@ -146,7 +149,7 @@ class Operators:
         run = leader.orchestrator.values.run(step.run)
         subject = f"{run.id}:{leader.orchestrator.paths.path(*leader.orchestrator.paths.subject(*key))}"
         took_effect = any(effect.key == subject for effect in self._steps.effects.uncompensated())
-        name = step_name(leader.orchestrator.paths.path(*key))
+        name = known_name(leader.orchestrator.paths.path(*key), self._simulation.results)
         if not took_effect:
             return ResolveStep(*key, took_effect, None)
         result = self._steps.result(name, leader.orchestrator.values.lookup(*key), subject)

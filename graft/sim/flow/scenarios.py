@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from attrs import evolve
@@ -16,6 +18,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
 from graft.expressions.trees import walk
 from graft.plan import Plan
+from graft.plan.calls import is_async
 from graft.plan.sim_settings import RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import ClusterSetup, bootstrap_cluster
@@ -26,7 +29,11 @@ from graft.sim.flow.mock_values import PARAMS, ValueUsage, infer_usage, param_ex
 from graft.sim.flow.models import load_models
 from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.runs import RunStart, run_id
+from graft.sim.flow.steps import StepShape, shape_key
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, run_trial
+
+if TYPE_CHECKING:
+    from graft.sim.in_process.program import Program
 
 MARGIN_MS: Final = 1_000  # for the later run to reach the step
 DEADLINE_DIVISOR: Final = 10  # an invented duration should not cause a timeout
@@ -81,19 +88,50 @@ def _deadlines_ms(plan: Plan, planned: Mapping[str, PlannedStep]) -> Iterator[in
         yield from (node.total_timeout_ms, node.queue_timeout_ms, node.timeout_ms if node.action.is_scope else None)
 
 
-def prepare_scenario(plan: Plan, simulation: Simulation, setup: ClusterSetup | None = None) -> Scenario:
-    """Bootstrap a cluster for a flow. Raises `UsageError` if a required param is missing."""
+def prepare_scenario(
+    plan: Plan, simulation: Simulation, setup: ClusterSetup | None = None, program: Program | None = None
+) -> Scenario:
+    """Bootstrap a cluster for a flow, and import its async flows unless `program` has them.
+
+    Raises `UsageError` if that fails, or a required param is missing.
+    """
     plan, models = _without_secrets(plan), load_models(simulation)
     founded, usage = (
         bootstrap_cluster(plan, setup or ClusterSetup(tuple("abcdefg"[: simulation.members]))),
-        infer_usage(plan),
+        _typed_usage(plan, simulation),
     )
-    for name in sorted(usage.keys() & simulation.python_results.keys()):
-        usage[name].declare(simulation.python_results[name])
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = planned_steps(plan)
     slow_us = slow_latencies_us(plan, simulation, planned)
-    return Scenario(founded, simulation, planned, usage, starts, models, gated=gated_steps(planned), slow_us=slow_us)
+    scenario = Scenario(
+        founded, simulation, planned, usage, starts, models, gated=gated_steps(planned), slow_us=slow_us
+    )
+    return _with_program(scenario, program) if any(map(is_async, plan.blocks)) else scenario
+
+
+def _typed_usage(plan: Plan, simulation: Simulation) -> dict[str, ValueUsage]:
+    usage = infer_usage(plan)
+    for name in sorted(usage.keys() & simulation.python_results.keys()):
+        usage[name].declare(simulation.python_results[name])
+    return usage
+
+
+def _with_program(scenario: Scenario, program: Program | None) -> Scenario:
+    from graft.sim.in_process.program import Program  # see that package
+
+    program, shapes = program or Program(), dict[object, StepShape]()
+    program.base = Path(scenario.simulation.base).resolve()
+    program.importing, program.on_template = scenario.cluster.setup.tier().importing, partial(_add_shapes, shapes)
+    for block in filter(is_async, scenario.cluster.graph.plan.blocks):
+        program.resolve(block.nodes[-1], program.base / block.directory)
+    return evolve(scenario, program=program, shapes=shapes)
+
+
+def _add_shapes(shapes: dict[object, StepShape], template: Plan, inferred: Simulation) -> None:
+    usage = _typed_usage(template, inferred)
+    for name, step in planned_steps(template).items():
+        type_ = inferred.results.get(name, "any")
+        shapes[shape_key(step.node)] = StepShape(type_, usage.get(name), name in inferred.declared)
 
 
 def run_starts(graph: PlanGraph, simulation: Simulation, usage: ValueUsage) -> tuple[RunStart, ...]:

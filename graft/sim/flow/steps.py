@@ -13,11 +13,12 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from zlib import crc32
 
 import msgspec
-from attrs import Factory, define, frozen
+from attrs import Factory, define, field, frozen
+from msgspec.structs import replace
 
 from graft.errors import ExpressionError, UsageError
 from graft.expressions import ProgramCache
@@ -25,12 +26,13 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
+from graft.plan.calls import is_function
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.records import INPUTS
-from graft.plan.sim_settings import LOST_REPLY, Mock, Simulation
+from graft.plan.sim_settings import LOST_REPLY, OCCURRENCE, Mock, Simulation
 from graft.plan.state import validate_update
 from graft.plan.tags import for_validation
-from graft.plan.types import problems
+from graft.plan.types import Type, problems
 from graft.plan.validators import is_validator
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
@@ -43,11 +45,15 @@ from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.cache.values import digest_of, expression_part, input_values
 
+if TYPE_CHECKING:
+    from graft.sim.in_process.functions import FlowFunctions
+
 T = TypeVar("T")
 
 PREEMPTION: Final = "preemption"
 LATENCY_US: Final = 100_000  # default mean step duration
 CACHE_HIT_US: Final = 5_000  # duration of a cache hit
+ACTIVATION_US: Final = 1_000  # duration of an attempt of an async flow's function
 STOP_US: Final = 20_000  # mean cancellation latency
 ERRORS: Final = {
     "run": "exit.1",
@@ -83,7 +89,6 @@ TITLES: Final = {
 }
 
 _ITEM = re.compile(r"\[[^\[\]]*\]")
-_COPY = re.compile(r"-\d+$")  # the suffix of a duplicated node
 
 
 def cache_key(assignment: Assignment, lookup: Callable[[str], Any], programs: ProgramCache) -> KeyParts:
@@ -173,10 +178,37 @@ def step_name(path: str) -> str:
 
 
 def known_name(path: str, known: Container[str]) -> str:
-    """Return a step's name among `known`. A dynamically added step uses the name of its template node."""
+    """Return a step's name among `known`. An added step or a call uses the name of its template node."""
     name = step_name(path)
-    node = name.rpartition("/")[2]
-    return next((candidate for candidate in (name, node, _COPY.sub("", node)) if candidate in known), name)
+    if name in known:
+        return name
+    *scopes, node = OCCURRENCE.sub("", name).split("/")
+    checked = [f"{scopes[-1]}/check"] if node == "check" and scopes else []
+    return next((other for other in (*checked, name.rpartition("/")[2], node) if other in known), name)
+
+
+def task_name(name: str) -> str:
+    """Return the name of the step that an undo or a check belongs to, or else `name` itself."""
+    return name.removesuffix("/check").removesuffix(".undo")
+
+
+def is_call(node: Node) -> bool:
+    """Return whether a node is a task that an async flow has called, which gets its exact result or exception."""
+    return getattr(node.action, "role", "") == "call"
+
+
+@frozen(eq=False)
+class StepShape:
+    """What the compiler has inferred about a step. `is_declared` is membership in `Simulation.declared`."""
+
+    type: Type
+    usage: ValueUsage | None
+    is_declared: bool
+
+
+def shape_key(node: Node) -> tuple[object, ...]:
+    """Identify a node of an async flow. Its steps may share a name, as requests do, and differ in all else."""
+    return node.name, node.action, node.returns, node.effect
 
 
 @frozen
@@ -189,6 +221,8 @@ class SideEffect:
     key: str
     member: str
     undoes: str
+    node: Node = field(eq=False, repr=False)
+    is_declared: bool
 
 
 class EffectLedger:
@@ -202,6 +236,7 @@ class EffectLedger:
         self.all: list[SideEffect] = []
         self.failover_at: int | None = None  # the length of `all` at a forced failover
         self.attempt_counts = Counter[str]()
+        self.names: dict[str, str] = {}  # by path
         self.nodes: dict[str, Node] = {}
         self.peaks = Counter[str]()  # the most concurrent attempts, by step name
         self.overlaps = set[str]()
@@ -212,7 +247,7 @@ class EffectLedger:
         return len({effect.key for effect in self.all if effect.name == name})
 
     def attempts(self, name: str) -> int:
-        return sum(count for path, count in self.attempt_counts.items() if known_name(path, self.nodes) == name)
+        return sum(count for path, count in self.attempt_counts.items() if self.names[path] == name)
 
     def current(self) -> list[SideEffect]:
         """Return all effects but those undone before a forced failover, which the new primary may rightly repeat."""
@@ -241,6 +276,7 @@ class MockAttempt:
         error: The error type that it will fail with, or "".
         keys: Its overlap keys, by `OverlapQuery.variable`.
         outlasts_stop: True if it ignores cancellation.
+        outcome: What a function has returned or raised in place of the mock.
     """
 
     process: AttemptHost
@@ -254,6 +290,7 @@ class MockAttempt:
     cache_key: KeyParts = ()
     keys: dict[str, Any] = Factory(dict)
     outlasts_stop: bool = False
+    outcome: Outcome | None = None
 
     @property
     def id(self) -> str:
@@ -291,6 +328,10 @@ class MockWorker:
         self.varied = VariedResults()
         self.slow_us: Mapping[str, int] = {}  # see `scenarios.slow_latencies_us`
         self._slowed = set[tuple[str, str]]()  # each run has one slow attempt per step name
+        self.functions: FlowFunctions | None = None  # if the flow is or contains an async flow
+        self.shapes: Mapping[object, StepShape] = {}  # of their steps, by `shape_key`
+        self.call: Callable[[MockAttempt], Outcome | None] = lambda attempt: None  # runs a unit test's functions
+        self.has_exact_latency = False
         self.cluster: FlowCluster
         self.observer: StepObserver
 
@@ -298,8 +339,13 @@ class MockWorker:
         path, node = display_path(assignment.run_id, assignment.path), assignment.node
         name, effects = known_name(path, self._simulation.results), self.effects
         self.cluster.attempt_started(assignment.key, assignment.token)
+        if self.functions is not None and is_function(node):
+            self._activate(MockAttempt(process, assignment, path, name, 1, assignment.lookup), self.functions)
+            return
+        if self.functions is not None and node.name == "check" and not assignment.is_check:
+            name = name if name in self._usage else node.name  # a task of that name in a sub-flow
         effects.attempt_counts[path] += 1
-        effects.nodes[name] = node
+        effects.names[path], effects.nodes[name] = name, node
         attempt = MockAttempt(process, assignment, path, name, effects.attempt_counts[path], _lookup(assignment))
         self.running[process.id, assignment.key, assignment.token] = attempt
         known = self._known.attempt(assignment, attempt.number)
@@ -320,16 +366,27 @@ class MockWorker:
         has_effect = failure in ("", LOST_REPLY, PREEMPTION)
         attempt.error = LOST[node.kind] if failure == LOST_REPLY else PREEMPTED if failure == PREEMPTION else failure
         mock = self._simulation.mocks.get(name, Mock())
-        is_called = mock.real and has_effect
+        if (outcome := self.call(attempt)) is not None:
+            attempt.outcome, has_effect = outcome, outcome.status == "succeeded"
+        is_called = mock.real and has_effect and node.kind == "python"
         if not (is_called and process.call(assignment, Path(self._simulation.base), partial(self._called, attempt))):
             self._simulate(attempt, mock, has_effect=has_effect)
+
+    def _activate(self, attempt: MockAttempt, functions: FlowFunctions) -> None:
+        """Run the function of an async flow, which has no effects and is never mocked."""
+        assignment = attempt.assignment
+        self.running[attempt.process.id, assignment.key, assignment.token] = attempt
+        outcome = functions.activate(replace(assignment, lookup=without_secrets(assignment.lookup), secrets={}))
+        self.cluster.after(ACTIVATION_US, self.finish, attempt, outcome)
 
     def _validate(self, attempt: MockAttempt) -> None:
         """Run a param's validator if any code is real, and otherwise pass the param through. No error is injected."""
         self.observer.attempt_started(attempt)
         is_real, base = any(mock.real for mock in self._simulation.mocks.values()), Path(self._simulation.base)
-        if not (is_real and attempt.process.call(attempt.assignment, base, partial(self.finish, attempt))):
-            (value,) = self._inputs(attempt)["with_"].values()
+        if (outcome := self.call(attempt)) is not None:
+            self.cluster.after(CACHE_HIT_US, self.finish, attempt, outcome)
+        elif not (is_real and attempt.process.call(attempt.assignment, base, partial(self.finish, attempt))):
+            (value,) = self.inputs(attempt)["with_"].values()
             self.cluster.after(CACHE_HIT_US, self.finish, attempt, Outcome("succeeded", msgspec.json.encode(value)))
 
     def _called(self, attempt: MockAttempt, outcome: Outcome) -> None:
@@ -337,7 +394,7 @@ class MockWorker:
         self.called.add(attempt.name)
         if outcome.status == "succeeded":
             self._take_effect(attempt)
-            outcome = failed(attempt.error, path=attempt.assignment.path) if attempt.error else outcome
+            outcome = self._failure(attempt) if attempt.error else outcome
         if not attempt.is_finished:
             self._settle(attempt, outcome)
 
@@ -349,8 +406,8 @@ class MockWorker:
         limit = None if node.timeout_ms is None else node.timeout_ms * 1000
         if limit is not None and limit < duration_us:
             attempt.error, duration_us = "timeout", limit
-        if has_effect and effect_us < duration_us:
-            self.cluster.after(effect_us, self._take_effect, attempt)
+        if has_effect and (effect_us < duration_us or attempt.outcome is not None):
+            self.cluster.after(effect_us if attempt.outcome is None else 0, self._take_effect, attempt)
         self.cluster.after(duration_us, self.finish, attempt)
 
     def _try_cache(self, attempt: MockAttempt) -> bool:
@@ -371,9 +428,9 @@ class MockWorker:
         """Pass the key and the result of an undo's step, as the undo reads them, to the models."""
         if attempt.assignment.undoes_key and self.world.model_of(attempt.name):
             node = attempt.name.removesuffix(".undo").rpartition("/")[2]
-            for field in ("key", "out"):
+            for part in ("key", "out"):
                 with suppress(ExpressionError):
-                    self.world.add_alias(attempt.assignment.undoes_key, attempt.lookup(f"{node}.{field}"))
+                    self.world.add_alias(attempt.assignment.undoes_key, attempt.lookup(f"{node}.{part}"))
 
     def _note_overlaps(self, attempt: MockAttempt) -> None:
         """Record overlaps with other running attempts, ignoring those on suspended members."""
@@ -396,9 +453,13 @@ class MockWorker:
 
     def _latency(self, mock: Mock, attempt: MockAttempt, rng: SplitMix, timeout_ms: int | None) -> int:
         """Draw the mocked latency, or else a default that is within the timeout."""
+        if self.has_exact_latency and mock.latency_ms is not None:
+            return mock.latency_ms * 1000
         if (mocked_us := mocked_latency_us(mock, attempt.assignment.path, rng)) is not None:
             return mocked_us
-        duration_us = 1_000 + rng.exponential(LATENCY_US)
+        duration_us = LATENCY_US if self.has_exact_latency else 1_000 + rng.exponential(LATENCY_US)
+        if self.functions is not None:
+            duration_us += self.functions.delay_us(attempt.path)
         if attempt.name in self.slow_us and (step := (attempt.assignment.run_id, attempt.name)) not in self._slowed:
             self._slowed.add(step)
             duration_us = max(duration_us, self.slow_us[attempt.name])
@@ -411,9 +472,12 @@ class MockWorker:
         if not assignment.is_check:
             if not self._apply_effect(attempt):
                 return
-            key, member = assignment.idempotency_key, attempt.process.id
+            key, member, node = assignment.idempotency_key, attempt.process.id, assignment.node
+            is_declared = self.shape(attempt.name, node).is_declared
             self.effects.all.append(
-                SideEffect(assignment.run_id, attempt.name, attempt.path, key, member, assignment.undoes_key)
+                SideEffect(
+                    assignment.run_id, attempt.name, attempt.path, key, member, assignment.undoes_key, node, is_declared
+                )
             )
         self.observer.took_effect(attempt)
 
@@ -423,7 +487,7 @@ class MockWorker:
             if self.world.model_of(attempt.name):
                 self.world.handle(self._effect(attempt))
             else:
-                self._inputs(attempt)
+                self.inputs(attempt)
         except ExpressionError:
             return False  # reported when the attempt finishes
         except Declined as declined:
@@ -432,9 +496,9 @@ class MockWorker:
         return True
 
     def _effect(self, attempt: MockAttempt) -> StepEffect:
-        assignment, inputs = attempt.assignment, self._inputs(attempt)
+        assignment, inputs = attempt.assignment, self.inputs(attempt)
         node, sent = assignment.node, [inputs.get(name) for name in SENT[assignment.node.kind]]
-        is_declared = attempt.name in self._simulation.declared and node.effect == "idempotent"
+        is_declared = self.shape(attempt.name, node).is_declared and node.effect == "idempotent"
         return StepEffect(
             step=attempt.name,
             key=assignment.idempotency_key,
@@ -452,15 +516,24 @@ class MockWorker:
             self._settle(attempt, self._outcome(attempt) if outcome is None else outcome)
 
     def _outcome(self, attempt: MockAttempt) -> Outcome:
+        if attempt.outcome is not None and not attempt.error:
+            return attempt.outcome
         try:
             value = self._value(attempt)
         except ExpressionError as error:
             return Outcome("failed", error=ErrorRecord("expression", error.message, error.where or ""))
         if attempt.error:
-            return skipped(attempt.assignment, attempt.error) or failed(attempt.error, path=attempt.assignment.path)
+            return skipped(attempt.assignment, attempt.error) or self._failure(attempt)
         if attempt.assignment.is_check and value is False:
             return false_check(attempt.assignment, took_effect=self._is_in_effect(attempt.assignment.idempotency_key))
         return self._completed(attempt, value)
+
+    def _failure(self, attempt: MockAttempt) -> Outcome:
+        """Return the outcome of an injected error, with the exception that an async flow is to catch."""
+        outcome, node = failed(attempt.error, path=attempt.assignment.path), attempt.assignment.node
+        if self.functions is not None and is_call(node) and attempt.error.startswith("python."):
+            return replace(outcome, value=self.functions.exception(node, attempt.error))
+        return outcome
 
     def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
         """Return the outcome of an attempt that produced a result, which the worker may still reject."""
@@ -482,13 +555,13 @@ class MockWorker:
         del self.running[process.id, assignment.key, assignment.token]
         if outcome.source:
             self.observer.cache_hit(attempt, outcome.source)
-        else:
+        elif self.functions is None or not is_function(assignment.node):
             self.observer.attempt_finished(attempt, outcome.status, outcome.error)
         process.run_callback(process.settled, assignment, outcome)
 
     # Results
 
-    def _inputs(self, attempt: MockAttempt) -> dict[str, Any]:
+    def inputs(self, attempt: MockAttempt) -> dict[str, Any]:
         """Evaluate the action's fields. Raises `ExpressionError`."""
         action = attempt.assignment.node.action
         trees = {name: getattr(action, name) for name in evaluated_fields(type(action))}
@@ -496,12 +569,14 @@ class MockWorker:
 
     def _value(self, attempt: MockAttempt) -> Any:
         """Return the result, after evaluating the inputs to surface the errors that a real worker would hit."""
-        self._inputs(attempt)
+        self.inputs(attempt)
+        if attempt.error and is_call(attempt.assignment.node):
+            return None
         name, key = attempt.name, attempt.assignment.idempotency_key
         if attempt.assignment.is_check:
             took_effect = self._is_in_effect(key)
             return self.result(name.rpartition("/")[0], attempt.lookup, key) if took_effect else False
-        return self.result(name, attempt.lookup, key)
+        return self.result(name, attempt.lookup, key, attempt.assignment.node)
 
     def _is_in_effect(self, key: str) -> bool:
         return any(effect.key == key for effect in self.effects.uncompensated())
@@ -523,20 +598,33 @@ class MockWorker:
         read = self._usage.get(name, ValueUsage()).known().fields.get(field)
         return read if read is not None and read.known().python_name else None
 
-    def result(self, name: str, lookup: Callable[[str], Any], key: str = "") -> Any:
-        """Return the mocked result of a step with the idempotency key `key`."""
-        mock = self._simulation.mocks.get(name)
+    def shape(self, name: str, node: Node | None) -> StepShape:
+        if self.shapes and node is not None and (shape := self.shapes.get(shape_key(node))) is not None:
+            return shape
+        simulation = self._simulation
+        return StepShape(simulation.results.get(name, "any"), self._usage.get(name), name in simulation.declared)
+
+    def result(self, name: str, lookup: Callable[[str], Any], key: str = "", node: Node | None = None) -> Any:
+        """Return the mocked result of a step with the idempotency key `key`. `node` defaults to its latest one."""
+        mock, node = self._simulation.mocks.get(name), node or self.effects.nodes.get(name)
+        if self.functions is not None and node is not None and is_call(node):
+            path, mock = key.partition(":")[2], mock or Mock()
+            if mock.returns is not None:
+                return self.functions.result(node, name, path, self._programs[mock.returns](lookup))
+            if mock.recorded:
+                return self.functions.result(node, name, path, recorded_value(mock.recorded, path))
+            return self.functions.result(node, name, path, response=self.world.responses.get(key))
         if mock is not None and mock.returns is not None:
             return self._programs[mock.returns](lookup)
-        type_, answer = self._simulation.results.get(name, "any"), self.world.responses.get(key)
-        example = example_value(type_, self._usage.get(name))
+        shape, answer = self.shape(name, node), self.world.responses.get(key)
+        example = example_value(shape.type, shape.usage)
         if mock is not None and mock.recorded:
             example = recorded_value(mock.recorded, key.partition(":")[2])
             answer = example if answer is None else answer
         if answer is None:
             return self.varied.get(name, key, example)
         merged = example | answer if isinstance(example, dict) and isinstance(answer, dict) else answer
-        return example if problems(type_, merged) else merged
+        return example if problems(shape.type, merged) else merged
 
     # Frozen members
 

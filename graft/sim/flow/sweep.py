@@ -22,6 +22,8 @@ from graft.plan.sim_settings import (
     FULL_TIER_FAULTS,
     LOST_REPLY,
     REGION_FAULTS,
+    SLOW,
+    VARIED,
     Mock,
     Simulation,
     fault_kinds,
@@ -36,11 +38,12 @@ from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_co
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding, planned_steps
 from graft.sim.flow.mock_values import is_unconstrained
+from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.regions import with_regions
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
-from graft.sim.flow.steps import known_name, step_name
+from graft.sim.flow.steps import known_name, step_name, task_name
 from graft.sim.flow.vacuity import invariant_gaps
-from graft.sim.flow.variant_search import SLOW, Variants
+from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 
@@ -61,8 +64,8 @@ def with_lost_result(trial: FlowTrial, simulation: Simulation, profile: RunProfi
 def real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
     """Yield the real steps and apps whose idempotency was not tested."""
     for name in filter(covered.ran.__contains__, scenario.simulation.real_steps):
-        planned = scenario.planned.get(name)
-        can_repeat = planned is not None and planned.node.effect != "once"
+        node = planned.node if (planned := scenario.planned.get(name)) else covered.calls.get(name)
+        can_repeat = node is not None and node.effect != "once"
         if name not in covered.real:
             yield Gap("real", name, f"`{name}` was mocked despite real = true", "the core tier never calls tasks")
         elif can_repeat and name not in covered.retried:
@@ -78,11 +81,15 @@ def real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
 if TYPE_CHECKING:
     from concurrent.futures import Future, ProcessPoolExecutor
 
+    from graft.sim.in_process.hash_seeds import HashSeeds
+
 REPLAYED: Final = 50
 """From each group of this many runs, the one with the most fault kinds is rerun in the full tier."""
 
 MEMBERS = "abcdefg"
 _ATTEMPT: Final = re.compile(r"(.+)#([1-9][0-9]{0,8})")
+MAX_CALLS: Final = 500  # an async flow that makes more without faults is considered endless
+EXTRA_CALLS: Final = 20  # all that an endless flow gets; others get twice their usual number, and these
 BLOCK = 20
 AHEAD = 2  # queued blocks per process
 
@@ -92,12 +99,14 @@ class FlowSimulator:
     """A flow that is prepared for simulation.
 
     `baseline` is its fault-free run. `assertion` is an extra check on runs that satisfy all invariants.
+    `hash_seeds` replays the async flows, if there are any, in other processes.
     """
 
     scenario: Scenario
     kinds: tuple[str, ...]
     baseline: FlowResult
     assertion: Callable[[FlowResult], Finding | None] = lambda result: None
+    hash_seeds: HashSeeds | None = None
 
     @classmethod
     def of(cls, plan: Plan, simulation: Simulation, tier: Callable[[], Tier] = HeapTier) -> FlowSimulator:
@@ -124,7 +133,31 @@ class FlowSimulator:
             setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
         freezes = FREEZE in simulation.faults or any(step.node.effect == "once" for step in scene.planned.values())
+        if scene.program is not None:
+            return cls._of_async(scene, chosen, freezes=freezes)
         return cls(scene, tuple(kind for kind in chosen if freezes or kind != FREEZE), run_baseline(scene))
+
+    @classmethod
+    def _of_async(cls, scene: Scenario, kinds: tuple[str, ...], *, freezes: bool) -> FlowSimulator:
+        """Find out how long the flow is, so that endless runs can be stopped early."""
+        from graft.sim.in_process.hash_seeds import HashSeeds  # see that package
+
+        program = scene.program
+        assert program is not None
+        scene, cluster = evolve(scene, max_calls=MAX_CALLS, checks_replay=True), scene.cluster
+        if not scene.simulation.real_steps:  # the core tier is faster, and takes the same course
+            cluster = evolve(cluster, setup=evolve(cluster.setup, tier=HeapTier))
+        probe = run_baseline(evolve(scene, cluster=cluster))
+        is_endless = probe.status == "running" and not probe.findings
+        scene = evolve(scene, max_calls=EXTRA_CALLS + (0 if is_endless else 2 * probe.calls))
+        baseline = run_baseline(scene)
+        freezes |= any(node.effect == "once" for node in baseline.coverage.calls.values())
+        kinds = tuple(kind for kind in kinds if freezes or kind != FREEZE)
+        return cls(scene, kinds, baseline, hash_seeds=HashSeeds(program.importing))
+
+    def close(self) -> None:
+        if self.hash_seeds is not None:
+            self.hash_seeds.close()
 
     @property
     def profile(self) -> RunProfile:
@@ -153,6 +186,8 @@ class FlowSimulator:
     def has_fault(self, trial: FlowTrial, name: str) -> bool:
         """Return whether the trial has the named fault, variant or mock failure, such as `charge#2`."""
         match = _ATTEMPT.fullmatch(name)
+        if self.scenario.program is not None and (match or name.rpartition(":")[2] in (SLOW, VARIED)):
+            return name in run_trial(self.scenario, trial).struck
         if match is None:
             return name in trial.names or name in self.variants.runs
         simulation = self.scenario.simulation
@@ -160,18 +195,26 @@ class FlowSimulator:
         return bool(mocked_failure(mock, trial.seed, match[1], int(match[2])))
 
     def replay(self, trial: FlowTrial) -> FlowResult:
-        result = run_trial(self.scenario, trial)
+        return self.check(run_trial(self.scenario, trial), is_sampled=False)
+
+    def check(self, result: FlowResult, *, is_sampled: bool) -> FlowResult:
+        """Apply the checks that follow a run. If `is_sampled`, a history is skipped if a similar one has passed."""
+        if self.hash_seeds is not None and not result.findings:
+            problem = self.hash_seeds.check(result.histories, is_sampled=is_sampled)
+            if problem is not None:
+                return evolve(result, findings=(Finding(*problem, line=len(result.story)),))
         finding = None if result.findings else self.assertion(result)
         return result if finding is None else evolve(result, findings=(finding,))
 
     def check_results(self) -> None:
         """Raise `UsageError` if the baseline fails only because of its mocked results."""
         baseline, results = self.baseline, self.scenario.simulation.results
-        if baseline.status != "failed" or baseline.error.partition(":")[0] in SLOW:
+        if baseline.status != "failed" or baseline.error.partition(":")[0] in SLOW_ERRORS:
             return
         unknown = [
             name for name in dict.fromkeys(map(step_name, baseline.course.steps)) if is_unconstrained(results.get(name))
         ]
+        unknown = unknown if self.scenario.program is None else list(self.scenario.program.untyped)
         advice = f"set their results: {mock_table(unknown[0] if unknown else 'STEP')} returns = …"
         if baseline.coverage.real and re.match(r"python\.TypeError: (argument|cannot restore) ", baseline.error):
             advice += f"; a value such as a DataFrame must come from a real task: {mock_table('STEP')} real = true"
@@ -190,11 +233,22 @@ class FlowSimulator:
             for name in simulation.faults
             if not any(sweep.fired[kind] for sweep in sweeps for kind in fault_kinds(name))
         ]
+        gaps += (f"no step is named `{name}`" for name in self._unknown_steps(sweeps))
         return gaps + [
             f"no run satisfied: {invariant.text}"
             for invariant in simulation.invariants
             if invariant.kind == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
         ]
+
+    def _unknown_steps(self, sweeps: Iterable[FlowSweep]) -> list[str]:
+        """Return the names in `[sim]` that the compiler could not check, and that seem to be misspelled."""
+        program, simulation = self.scenario.program, self.scenario.simulation
+        if program is None:
+            return []
+        named = {step for rule in simulation.invariants for _, steps in measure_calls(rule.tree) for step in steps}
+        known = program.mentioned_names().union(self.baseline.coverage.ran, *(sweep.coverage.ran for sweep in sweeps))
+        names = named.union(simulation.mocks).difference(simulation.results.keys())
+        return sorted(name for name in names if not {name, task_name(name)} & known)
 
     def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
         """Report what the sweeps tested, and what they left out."""
@@ -209,6 +263,11 @@ class FlowSimulator:
         declared = self.scenario.cluster.graph.plan.hooks  # a simulated flow has no history, and so no anomalies
         nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
         gaps += real_step_gaps(self.scenario, covered)
+        gaps += sorted(covered.gaps, key=lambda gap: gap.text)
+        if self.scenario.program is not None and self.baseline.status == "running" and not self.baseline.findings:
+            text = f"the flow does not end, so runs were stopped after {EXTRA_CALLS} calls without their final checks"
+            gaps.append(Gap("endless", "", text, "if it should end, set the results that end it in [sim.mock]"))
+        nodes = dict(sorted(covered.calls.items())) | nodes
         return report_coverage(nodes, covered, gaps)
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
@@ -322,14 +381,18 @@ def open_trial_runner(simulator: FlowSimulator, jobs: int) -> Generator[TrialRun
     initargs = (scene.cluster.graph.plan, scene.simulation, scene.cluster.setup.tier)
     pool = ProcessPoolExecutor(jobs, get_context("spawn"), initializer=_init_worker, initargs=initargs)
     try:
-        yield partial(_run_in_pool, pool, AHEAD * jobs)
+        yield lambda trials: _checked(simulator, _run_in_pool(pool, AHEAD * jobs, trials))
     finally:
         pool.shutdown(cancel_futures=True)
 
 
 def _run_serially(simulator: FlowSimulator, trials: Iterable[FlowTrial]) -> Iterator[FlowResult]:
-    for trial in trials:
-        yield evolve(simulator.replay(trial), story=())
+    return _checked(simulator, (run_trial(simulator.scenario, trial) for trial in trials))
+
+
+def _checked(simulator: FlowSimulator, results: Iterable[FlowResult]) -> Iterator[FlowResult]:
+    for result in results:
+        yield evolve(simulator.check(result, is_sampled=True), story=(), histories=())
 
 
 def _run_in_pool(pool: ProcessPoolExecutor, ahead: int, trials: Iterable[FlowTrial]) -> Iterator[FlowResult]:
@@ -353,4 +416,4 @@ def _init_worker(plan: Plan, simulation: Simulation, tier: Callable[[], Tier]) -
 
 
 def _run_block(trials: list[FlowTrial]) -> list[FlowResult]:
-    return list(_run_serially(_simulators[0], trials))
+    return [evolve(run_trial(_simulators[0].scenario, trial), story=()) for trial in trials]

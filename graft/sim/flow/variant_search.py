@@ -44,7 +44,7 @@ SIZE: Final = "for_each"
 Lookup = Callable[[str], Any]
 Values = Mapping[str, Any]
 
-SLOW: Final = ("timeout", "heartbeat", "lost_member", "shortage")
+SLOW_ERRORS: Final = ("timeout", "heartbeat", "lost_member", "shortage")
 """Errors of a fault-free run that indicate a problem in the flow. Other errors are blamed on the mocked results."""
 
 MAX_RUNS: Final = 100  # fault-free runs per flow
@@ -482,7 +482,7 @@ class Variants:
             self._failures.setdefault(goal, f"with {text}, the flow cannot be simulated: {error.message}")
             return False
         is_deliberate = result.status == "failed" and self._reaches_fail_node(result)
-        is_slow = result.status == "timed_out" or result.error.partition(":")[0] in SLOW
+        is_slow = result.status == "timed_out" or result.error.partition(":")[0] in SLOW_ERRORS
         if result.status in ("failed", "timed_out") and not is_deliberate and not (is_slow and goal.keyword == WHEN):
             self._failures.setdefault(goal, f"with {text}, the run fails: {result.error or result.status}")
             return False

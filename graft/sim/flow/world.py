@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import logging
+import math
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from attrs import Factory, frozen
+from attrs import Factory, field, frozen
 
 from graft.engine import Applied, Happened, invariants
 from graft.engine.driver.state.reasons import display_title
@@ -27,7 +28,7 @@ from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
-from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, sibling
+from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, Gap, sibling
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
 from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
@@ -37,11 +38,15 @@ from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
-from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, error_message, known_name
+from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, StepShape, error_message, known_name
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, BAD, FINAL, LOST_MEMBER, WHEN_FALSE
+from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, WHEN_FALSE
+
+if TYPE_CHECKING:
+    from graft.sim.in_process.histories import History, Problem
+    from graft.sim.in_process.program import Program
 
 _STARTED: Final = frozenset({"running", "waiting", "succeeded"})
 
@@ -117,6 +122,10 @@ class Scenario:
     known: KnownSteps = NOTHING_KNOWN
     gated: Mapping[str, frozenset[str]] = Factory(dict)  # the steps that each approval holds back
     slow_us: Mapping[str, int] = Factory(dict)  # the duration of a slow attempt, by step name
+    program: Program | None = None  # the code of its async flows, if it has any
+    shapes: Mapping[object, StepShape] = Factory(dict)  # of the steps that they have called so far
+    max_calls: float = math.inf  # after which they count as endless, and the simulation stops
+    checks_replay: bool = False  # they are replayed and varied, which a unit test does not do
 
 
 @frozen
@@ -187,6 +196,8 @@ class FlowResult:
         outputs: The outputs of the run, or None if it did not succeed.
         world: The public attributes of each model.
         symptoms: The observations on which advice is based.
+        calls: The number of calls and restarts of async flows.
+        histories: The histories of those flows, for replays in other processes.
     """
 
     trial: FlowTrial
@@ -206,10 +217,12 @@ class FlowResult:
     world: Mapping[str, Any]
     coverage: FlowCoverage = Factory(FlowCoverage)
     symptoms: frozenset[Symptom] = frozenset()
+    calls: int = 0
+    histories: tuple[History, ...] = field(default=(), eq=False, repr=False)
 
 
 class FlowWorld:
-    """A running simulation. Implements `StepObserver` and `RegionTarget`."""
+    """A running simulation. Implements `StepObserver`, `FunctionObserver` and `RegionTarget`."""
 
     def __init__(self, scenario: Scenario, trial: FlowTrial) -> None:
         self.scenario, self.trial = scenario, trial
@@ -240,7 +253,13 @@ class FlowWorld:
         self._regions = RegionFaults(self)
         self.point_count = 0
         self.started_us = founded.at_us
-        self.is_finished = False
+        self.is_finished = self.is_abandoned = False  # an abandoned run is left as it is, without the final checks
+        self.max_flow_us = MAX_FLOW_US
+        if scenario.program is not None:
+            from graft.sim.in_process.functions import FlowFunctions  # see that package
+
+            self.steps.functions = FlowFunctions(scenario.program, trial.seed, self, is_checking=scenario.checks_replay)
+            self.steps.functions.isolate, self.steps.shapes = self.cluster.tier.isolate, scenario.shapes
         self._active_faults = 0  # triggered but not yet reverted
         self._faults: dict[int, list[Fault]] = {fault.point: [] for fault in trial.faults}
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
@@ -320,6 +339,11 @@ class FlowWorld:
         simulation = self.scenario.simulation
         return simulation.mocks.get(known_name(path, simulation.results), Mock())
 
+    def _call_name(self, path: str) -> str:
+        """Return the name of a step that an async flow has created, or "" for any other."""
+        name = known_name(path, self.scenario.simulation.results)
+        return "" if self.steps.functions is None or name in self.scenario.planned else name
+
     def _failure_for(self, path: str, number: int) -> tuple[str, str]:
         """Return the kind and name of the fault or mock failure for an attempt, or two empty strings."""
         if path in self.operators.unblocked:
@@ -330,7 +354,10 @@ class FlowWorld:
                 continue
             if self.trial.takes(fault.name):
                 return fault.kind, fault.name
-        name, error = f"{path}#{number}", mocked_failure(self._mock(path), self.trial.seed, path, number)
+        name, mock = f"{path}#{number}", self._mock(path)
+        if mock.errors and (call := self._call_name(path)):  # a loop that catches the error must get past it
+            number = self.checker.measures.attempts(call)
+        error = mocked_failure(mock, self.trial.seed, path, number)
         return (error, name) if error and self.trial.takes(name) else ("", "")
 
     # Steps
@@ -375,6 +402,39 @@ class FlowWorld:
         self.log(f"`{attempt.path}` does not run: its result is {source}", attempt.process.id)
         self._injection_point(attempt.process.id)
 
+    # Async flows
+
+    @property
+    def wall_seconds(self) -> float:
+        return self.cluster.setup.epoch_ms / 1000 + self.cluster.now_us / MICRO
+
+    def vary(self, name: str, text: str) -> bool:
+        if self.trial.takes(name) and name not in self.injected:
+            self.log(text, fault=name)
+        return self.trial.takes(name)
+
+    def report(self, problem: Problem) -> None:
+        if not self.is_abandoned:
+            self._abandon("the flow's function has a bug")
+            self.checker.add(Finding(*problem))
+
+    def _abandon(self, reason: str) -> None:
+        self.is_finished = self.is_abandoned = True
+        self.log(f"the simulation stops: {reason}")
+
+    def _call_coverage(self) -> FlowCoverage:
+        """Return what the async flows add to the coverage."""
+        functions, covered = self.steps.functions, FlowCoverage()
+        if functions is not None:
+            covered.ran = self.checker.measures.started_steps
+            for name, node in self.steps.effects.nodes.items():
+                attached = {name: node, f"{name}.undo": node.undo, f"{name}/check": node.check}
+                covered.calls |= {name: node for name, node in attached.items() if node is not None}
+            for name in () if self.scenario.simulation.real_steps else functions.variables.changed():
+                text = f"the flow changes the global `{name}`, which its runs share only if they are in one process"
+                covered.gaps.add(Gap("variable", name, text, "keep state in a local variable, or behind a task"))
+        return covered
+
     # Runs
 
     def _observe(self, process: FlowMember, report: Happened) -> None:
@@ -407,8 +467,21 @@ class FlowWorld:
             elif status == "succeeded" and path in self.prompted:
                 outcome = "times out and uses its default" if self._symptoms.has_expired(path) else "is answered"
                 self.log(f"`{path}` {outcome}")
+            elif status == "waiting" and reason.startswith(AWAITING):
+                continue
+            elif status == "succeeded" and self._is_timer(process, report.run, scope, ordinal):
+                self.log(f"the timer `{path}` fires")
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
+
+    def _is_timer(self, process: FlowMember, run: int, scope: int, ordinal: int) -> bool:
+        """Return whether a step is a sleep or a deadline of an async flow."""
+        if self.steps.functions is None:
+            return False
+        values = process.orchestrator.values
+        record = values.scope(run, scope)
+        journal = values.journal(record) if record.history is not None else None
+        return journal is not None and ordinal in journal.calls and not journal.calls[ordinal].call.template
 
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
@@ -479,6 +552,12 @@ class FlowWorld:
     # Lifecycle
 
     def simulate(self) -> FlowResult:
+        with ExitStack() as cleanup:
+            if self.steps.functions is not None:
+                cleanup.callback(self.steps.functions.close)
+            return self._simulate()
+
+    def _simulate(self) -> FlowResult:
         try:
             with self.cluster.tier.supervise(self):
                 self.cluster.tier.run(self.cluster, self._start_members, lambda: self.is_finished)
@@ -495,7 +574,7 @@ class FlowWorld:
             self.checker.add(
                 Finding("internal", summary, text, "please report it with this flow and the command below")
             )
-        if self.cluster.is_exhausted:
+        if self.cluster.is_exhausted and not self.is_abandoned:
             self._report_stuck("the event limit was reached")
         return self._result()
 
@@ -552,6 +631,10 @@ class FlowWorld:
     def _poll(self) -> None:
         """Detect completion or deadlock, and skip idle time."""
         is_busy = self.steps.running or self._regions.active
+        if self.steps.functions is not None and self.steps.functions.calls > self.scenario.max_calls:
+            self._abandon(f"the flow has made more than {self.scenario.max_calls} calls")
+        if self.is_abandoned:
+            return
         if all(run.is_finished for run in self.runs) and not is_busy and not self._has_hooks():
             self.is_finished = True
             self.checker.check_final(self.runs, is_fault_free=not self.injected and not self.trial.fails_on_purpose)
@@ -562,10 +645,10 @@ class FlowWorld:
         idle_us = self.cluster.next_due_us()
         if idle_us is None:
             if not self._help():
-                self._report_stuck(self._stuck_reason())
+                self._stop_waiting(self._stuck_reason(), is_intended=self._awaits_answer())
         elif idle_us > MIN_SKIP_US:
-            if self.cluster.now_us + idle_us > MAX_FLOW_US:
-                self._report_stuck(f"it would take more than a year; {self._stuck_reason()}")
+            if self.cluster.now_us - self.started_us + idle_us > self.max_flow_us:
+                self._stop_waiting(f"it would take more than a year; {self._stuck_reason()}", is_intended=True)
             else:
                 self.cluster.skip(idle_us)
 
@@ -612,6 +695,20 @@ class FlowWorld:
         """Return whether a run is paused. That fault is reverted in heap time, which cannot be skipped."""
         return any(run.paused for run in leader.orchestrator.engine.state.live_runs())
 
+    def _awaits_answer(self) -> bool:
+        leader = self.cluster.leader
+        return leader is not None and any(
+            step.awaits_answer for step in leader.orchestrator.engine.state.steps.values()
+        )
+
+    def _stop_waiting(self, reason: str, *, is_intended: bool) -> None:
+        """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
+        is_blocked = any(True for run in self.runs for _ in self.operators.diagnose(run.no))
+        if is_intended and self.steps.functions is not None and not is_blocked:
+            self._abandon(reason)
+        else:
+            self._report_stuck(reason)
+
     def _report_stuck(self, reason: str) -> None:
         self.is_finished = True
         self.log(f"the run does not finish: {reason}")
@@ -626,7 +723,7 @@ class FlowWorld:
         waits, blocked = WaitInspector(engine, paths), list[str]()
         for run in self.runs:
             for step in engine.state.steps_of_run(run.no):
-                if step.status in ("waiting", "queued", "uncertain"):
+                if step.status in ("waiting", "queued", "uncertain") and not step.is_suspended:
                     reason = waits.step_reason(step) if step.status == "queued" else step.reason
                     path = display_path(run.start.id, paths.path(step.run, step.scope, step.ordinal))
                     blocked.append(f"`{path}` is {step.status}: {reason}")
@@ -634,10 +731,9 @@ class FlowWorld:
 
     def _result(self) -> FlowResult:
         effects = self.steps.effects
-        declared = self.scenario.simulation.declared
-        done = Counter(
-            (effect.name, effect.key) for effect in effects.all if not effect.undoes and effect.name not in declared
-        )
+        functions, coverage = self.steps.functions, self._coverage.finish(effects.nodes, self.steps.called)
+        coverage.merge(self._call_coverage())
+        done = Counter((effect.name, effect.key) for effect in effects.all if not (effect.undoes or effect.is_declared))
         hashes = [process.orchestrator.engine.state_hash() for process in self.cluster.processes.values()]
         self.cluster.trace.add((self.cluster.heap.now_us, *hashes))
         return FlowResult(
@@ -656,7 +752,7 @@ class FlowWorld:
                 dict(self._operations),
                 tuple(self._jobs),
             ),
-            coverage=self.checker.extend_coverage(self._coverage.finish(effects.nodes, self.steps.called)),
+            coverage=self.checker.extend_coverage(coverage),
             helped=tuple(self.operators.unblocked),
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),
@@ -664,6 +760,8 @@ class FlowWorld:
             symptoms=self._symptoms.collect(effects.all),
             outputs=self._outputs(),
             world=self.steps.world.facts(),
+            calls=0 if functions is None else functions.calls,
+            histories=() if functions is None else tuple(functions.histories),
         )
 
 

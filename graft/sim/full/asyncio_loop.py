@@ -78,7 +78,7 @@ class VirtualLoop(StepLoop):
         assert self._sandbox is not None
         sandbox, count = self._sandbox, len(self._sandbox.threads)
         self.stop()
-        with _outside_trio(), suppress(SystemExit):
+        with outside_trio(), suppress(SystemExit):
             self.run_forever()
         if any(map(threading.Thread.is_alive, sandbox.threads[count:])):  # virtual time would not wait for it
             error = not_simulated(in_step.get(), "it uses a library that starts a thread", ALTERNATIVES)
@@ -86,16 +86,17 @@ class VirtualLoop(StepLoop):
 
 
 @contextmanager
-def _outside_trio() -> Iterator[None]:
+def outside_trio() -> Iterator[None]:
     """Hide the current Trio task, so that sniffio and trio-asyncio find the asyncio loop."""
     state, library = _run.GLOBAL_RUN_CONTEXT, vars(_run)["sniffio_library"]
-    task, name = state.task, library.name
-    del state.task
+    task, name = vars(state).pop("task", None), library.name
     library.name = None
     try:
         yield
     finally:
-        state.task, library.name = task, name
+        library.name = name
+        if task is not None:
+            state.task = task
 
 
 @cache

@@ -17,8 +17,8 @@ import sysconfig
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final
@@ -61,6 +61,19 @@ in_step: Final[ContextVar[str]] = ContextVar("in_step", default="")
 """The path of the step whose code is running, or ""."""
 
 
+_exemptions: Final[list[None]] = []  # not a context variable, because an async flow runs in a context of its own
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Lift the guards for a block that does not yield."""
+    _exemptions.append(None)
+    try:
+        yield
+    finally:
+        _exemptions.pop()
+
+
 def not_simulated(path: str, reason: str, hint: str) -> UsageError:
     """Build the error for a task that cannot be simulated."""
     return UsageError(f"`{path}` cannot be simulated: {reason}", hint=f"{hint}\nremove `real = true` to mock the step")
@@ -94,6 +107,8 @@ def _guard(real: Callable[..., Any], description: str, abort: Callable[[Exceptio
 
 
 def _is_forbidden(caller: FrameType) -> bool:
+    if _exemptions:
+        return False
     module = caller.f_globals.get("__name__", "")
     if module.startswith("graft."):
         return module not in HARMLESS

@@ -17,10 +17,12 @@ from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
+from graft.sim.full.asyncio_loop import outside_trio
 from graft.sim.full.client import replacements, watch_run
 from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.guards import guard_adapters
+from graft.sim.full.guards import guard_adapters, unguarded
 from graft.sim.full.idempotency import IdempotencyCheck
+from graft.sim.full.imports import importing
 from graft.sim.full.injectors import INJECTORS
 from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock, deterministic_trio
 from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
@@ -48,6 +50,7 @@ class TrioTier:
 
     max_idle_events = MAX_IDLE_EVENTS
     injectors = INJECTORS
+    importing = staticmethod(importing)
 
     def __init__(self) -> None:
         self._nursery: trio.Nursery
@@ -61,6 +64,7 @@ class TrioTier:
         self._environment: RunEnvironment | None = None
         self._is_reference = False  # the run only supplies state to compare with
         self._is_watched = False  # until the client has seen the run finish
+        self._is_abandoned: Callable[[], bool] = lambda: False
         self._finished = trio.Event()
         self._error: Exception | None = None
 
@@ -87,6 +91,7 @@ class TrioTier:
     def supervise(self, world: FlowWorld) -> Iterator[None]:
         """Provide the environment of real tasks, and check their idempotency after the run."""
         simulation = self._simulation = world.scenario.simulation
+        self._is_abandoned = lambda: world.is_abandoned
         if not simulation.real_steps:
             yield
             return
@@ -97,6 +102,11 @@ class TrioTier:
             world.note_retried(call.name for call in self._environment.calls if call.follows_success)
             for finding in IdempotencyCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
                 world.checker.add(finding)
+
+    @contextmanager
+    def isolate(self) -> Iterator[None]:
+        with outside_trio(), unguarded(), self._sandbox.original_directory():
+            yield
 
     @staticmethod
     def _run_reference(scenario: Scenario, trial: FlowTrial) -> RunEnvironment:
@@ -112,7 +122,8 @@ class TrioTier:
         """Run the simulation, counting each loop iteration as an event. Raises `Stalled` or `UsageError`."""
 
         def check_finished() -> None:
-            if (is_over() and not self._is_watched) or cluster.is_exhausted or self._sandbox.violation:
+            is_watched = self._is_watched and not self._is_abandoned()
+            if (is_over() and not is_watched) or cluster.is_exhausted or self._sandbox.violation:
                 self._finished.set()
 
         events = HeapEvents(cluster.heap, self._abort)

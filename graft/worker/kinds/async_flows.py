@@ -241,7 +241,7 @@ async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outco
         hosts.put(key, host)
         return Outcome("suspended", adds=encode_activation(report.activation))
     hosts.discard(host)
-    return await _final_outcome(attempt, host, report)
+    return await final_outcome(attempt, host, report)
 
 
 async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, page: JournalPage) -> Report:
@@ -275,7 +275,7 @@ def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFai
     return StepFailure("replay", f"the flow ran for {limit:g} s without awaiting a step", f"{stack}\n{hint}")
 
 
-async def _final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:
+async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:
     activation, error = encode_activation(report.activation), report.error
     if report.status == "cancelled":
         return Outcome("cancelled", adds=activation)

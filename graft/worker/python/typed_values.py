@@ -32,6 +32,7 @@ from graft.worker.results import StoredValue, encode_result
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
+    from graft.worker.resources import WorkerResources
 
 T = TypeVar("T")
 MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
@@ -132,7 +133,7 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
 def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
     """Return a decoder for use in a thread."""
     assignment = attempt.assignment
-    importer = cache(partial(_import, attempt.resources.trio_token, assignment.base))
+    importer = cache(partial(_import, attempt.resources, assignment.base))
     decoder = Decoder(attempt.payloads, pickle=pickle, importer=importer)
     decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
     if is_by_value(own := getattr(assignment.node.action, "target", "")):
@@ -166,17 +167,21 @@ async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> 
         raise storage_failure(attempt.assignment.node, error) from None
 
 
-def _import(token: trio.lowlevel.TrioToken, base: Path, name: str) -> Any:
+def _import(resources: WorkerResources, base: Path, name: str) -> Any:
     """Import a module from a decoding thread. Switching between flows' directories is left to the event loop."""
     top = name.partition(".")[0]
     loaded = getattr(sys.modules.get(name), "__file__", None)
     is_local = (base / top).is_dir() or (base / f"{top}.py").is_file()
     if not is_local or (loaded and loaded.startswith(str(base.resolve() / top))):
         return importlib.import_module(name)
-    return trio.from_thread.run_sync(import_module, name, name, base, trio_token=token)
+    if resources.is_inline:
+        return import_module(name, name, base)
+    return trio.from_thread.run_sync(import_module, name, name, base, trio_token=resources.trio_token)
 
 
 async def _in_thread(attempt: RunningAttempt, function: Callable[[], T]) -> T:
+    if attempt.resources.is_inline:
+        return function()
     if attempt.heartbeat is not None:  # the step's code is not running, so it cannot send any
         attempt.heartbeat.pause()
     return await trio.to_thread.run_sync(function, abandon_on_cancel=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from graft.sim.flow.cases import _CaseWorld
+from graft.sim.flow.cases import CaseWorld
 from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.runs import run_id
 from graft.sim.flow.scenarios import prepare_scenario
@@ -63,7 +63,7 @@ def real_outcome(graft, text):
 
 def simulated_outcome(compiled, tier, seed):
     setup = ClusterSetup(("a", "b", "c"), tier=make_tier(tier))
-    world = _CaseWorld(prepare_scenario(compiled.plan, compiled.simulation, setup), FlowTrial(seed))
+    world = CaseWorld(prepare_scenario(compiled.plan, compiled.simulation, setup), FlowTrial(seed))
     result, ledger = world.simulate(), world.steps.effects
     assert not result.helped
     scripted = [name for name, node in ledger.nodes.items() if node.kind != "exec" and not name.endswith("/check")]

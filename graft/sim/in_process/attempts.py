@@ -1,0 +1,48 @@
+"""Attempts without a worker. The worker's coroutines then never block, so they need no event loop."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Coroutine
+from types import SimpleNamespace
+from typing import Any, Final, TypeVar
+
+from graft.worker.assignment import Assignment
+from graft.worker.attempt import RunningAttempt
+from graft.worker.logs.store import LogStore
+from graft.worker.secrets import SecretResolver
+from graft.worker.settings import WorkerSettings
+
+T = TypeVar("T")
+
+_RESOURCES: Final[Any] = SimpleNamespace(
+    is_inline=True,
+    settings=WorkerSettings(),
+    logs=LogStore(None),
+    secrets=SecretResolver(),
+    blobs=None,
+    supervisor=None,
+    trio_token=None,
+)
+"""The part of `WorkerResources` that encoding, decoding and binding use."""
+
+
+class InlineAttempt(RunningAttempt):
+    """An attempt that runs on the calling thread. Its log is discarded."""
+
+    def __init__(self, assignment: Assignment) -> None:
+        super().__init__(assignment, lambda assignment, outcome: None, _RESOURCES)
+
+    def timeout_clock(self) -> Callable[[], float]:
+        limit_ms = self.assignment.node.timeout_ms
+        return lambda: math.inf if limit_ms is None else limit_ms / 1000
+
+
+def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a worker's coroutine for an `InlineAttempt`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError(f"{coroutine} has blocked")

@@ -1,0 +1,113 @@
+"""Results and exceptions for the mocked tasks of an async flow, which computes with them as Python objects."""
+
+from __future__ import annotations
+
+import builtins
+import inspect
+import typing
+from collections import abc
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path
+from types import NoneType
+from typing import Any, Final
+from uuid import UUID
+
+from graft.errors import UsageError
+from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
+from graft.usercode.functions import inspect_function
+from graft.usercode.node_result import NodeResult
+from graft.usercode.structuring import UNIONS
+
+MAX_LEVELS: Final = 4  # of nesting, below which collections are empty and optional values are None
+MESSAGE: Final = "simulated"
+
+_SCALARS: Final[dict[Any, Callable[[int], Any]]] = {
+    str: lambda number: "text" if number == 1 else f"text {number}",
+    int: int,
+    float: float,
+    Decimal: Decimal,
+    bytes: lambda number: b"%d" % number,
+    UUID: lambda number: UUID(int=number, version=4),
+    Path: lambda number: Path(f"file-{number}"),
+    date: lambda number: date(2027, 1, 14) + timedelta(days=number),
+    datetime: lambda number: datetime(2027, 1, 14, 8, tzinfo=UTC) + timedelta(days=number),
+    time: lambda number: time(number % 24),
+    timedelta: lambda number: timedelta(seconds=number),
+    NoneType: lambda number: None,
+    None: lambda number: None,
+}
+_UNTYPED: Final = (Any, object, inspect.Parameter.empty)
+
+Chooser = Callable[[Sequence[Any]], Any]
+
+
+def first(choices: Sequence[Any]) -> Any:
+    return choices[0]
+
+
+def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level: int = 0) -> Any:
+    """Return a value of the annotated type. Raises TypeError, or whatever a constructor raises.
+
+    `number` tells the results of a task apart, and `choose` selects among the members of a union or an enumeration.
+    """
+
+    def part(annotation: Any, number: int = number) -> Any:
+        return example_of(annotation, number, choose, level + 1)
+
+    annotation = unwrap_annotation(annotation)
+    cls, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if cls in _UNTYPED or cls in _SCALARS:
+        return _SCALARS.get(cls, _SCALARS[str])(number)
+    if cls in UNIONS:
+        members = sorted(args, key=lambda member: member is NoneType)
+        return None if level >= MAX_LEVELS and NoneType in members else part(choose(members))
+    if cls is typing.Literal or cls is bool or (isinstance(cls, type) and issubclass(cls, Enum)):
+        return choose((True, False) if cls is bool else args or list(cls))
+    if cls is NodeResult:
+        return part(args[0] if args else Any)
+    if not isinstance(cls, type):
+        raise TypeError(f"{annotation} is not supported")
+    if (fields := field_annotations(cls)) is not None:
+        if is_model(cls):
+            return cls.model_construct(**{name: part(fields[name]) for name in cls.model_fields})  # type: ignore[attr-defined]
+        accepted = fields if typing.is_typeddict(cls) else inspect.signature(cls).parameters
+        return cls(**{name.lstrip("_"): part(hint) for name, hint in fields.items() if name.lstrip("_") in accepted})
+    if cls is tuple and args and args[-1] is not ...:
+        return tuple(map(part, args))
+    numbers, item = (1, 2) if level < MAX_LEVELS else (), args[0] if args else Any
+    if issubclass(cls, abc.Mapping):
+        items = {part(item, number): part(args[1] if args[1:] else Any, number) for number in numbers}
+        return items if inspect.isabstract(cls) else cls(items)  # type: ignore[call-arg]
+    if cls in (list, tuple, set, frozenset) or (cls.__module__.startswith("collections") and args):
+        concrete: Any = (set if issubclass(cls, abc.Set) else list) if inspect.isabstract(cls) else cls
+        return concrete(part(item, number) for number in numbers)
+    raise TypeError(f"{cls.__name__} is not supported")
+
+
+def example_error(name: str, namespaces: Iterable[dict[str, Any]]) -> BaseException:
+    """Return an exception of the class with this name, preferring one in `namespaces`. Raises UsageError."""
+    visible = (namespace.get(name) for namespace in (*namespaces, vars(builtins)))
+    classes = [cls for cls in visible if isinstance(cls, type) and issubclass(cls, Exception)]
+    classes = classes[:1] or list({cls: None for cls in _subclasses(Exception) if cls.__name__ == name})
+    if len(classes) != 1:
+        problem = f"{'several exception classes are' if classes else 'no exception class is'} named `{name}`"
+        raise UsageError(f"cannot simulate `python.{name}`: {problem}", hint="import the class in the flow's module")
+    (cls,) = classes
+    with suppress(Exception):  # a constructor may reject the examples
+        if not inspect.isfunction(cls.__init__):
+            return cls(MESSAGE)
+        _, *params = inspect_function(name, cls.__init__).params.values()
+        return cls(**{param.name: example_of(param.annotation) for param in params if param.required})
+    error = cls.__new__(cls)
+    error.args = (MESSAGE,)
+    return error
+
+
+def _subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:
+    for subclass in cls.__subclasses__():
+        yield subclass
+        yield from _subclasses(subclass)

@@ -1,0 +1,256 @@
+"""The async flows of one simulated run: their activations, and the mocked outcomes of the tasks that they call."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any, Final, Protocol
+
+import msgspec
+from attrs import frozen
+from msgspec.structs import replace
+
+from graft.async_flows.exceptions import store_exception
+from graft.async_flows.execution import Diverged, FlowError, Report
+from graft.errors import UsageError
+from graft.ids import StepKey
+from graft.plan import Node
+from graft.plan.calls import JOURNAL, JournalPage, encode_activation
+from graft.plan.sim_settings import SLOW, VARIED, mock_table
+from graft.sim.in_process.attempts import InlineAttempt, run_inline
+from graft.sim.in_process.examples import example_error, example_of
+from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
+from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
+from graft.sim.in_process.program import Program
+from graft.sim.rng import stream
+from graft.usercode.typed_arguments import convert_typed
+from graft.values import CodecError, Decoder, Encoder
+from graft.worker.assignment import Assignment, Outcome
+from graft.worker.failures import StepFailure
+from graft.worker.kinds.async_flows import final_outcome
+
+ALWAYS_REPLAYED: Final = 32  # activations of a history; later ones are replayed at powers of two, and at the end
+SLOW_SECONDS: Final = 10.0  # enough to lose against other mocked steps and against answers
+SLOW_RATE: Final = 300  # per mille of the steps, in every other seed
+NOT_GIVEN: Final[Any] = object()
+_OCCURRENCE: Final = re.compile(r"-(\d+)(?:@\d+)?$")
+_GENERAL_FIX: Final = (
+    "move whatever differs between executions, such as a file or a variable of the system, into a task"
+)
+
+
+class FunctionObserver(Protocol):
+    """The simulation that the functions run in."""
+
+    @property
+    def wall_seconds(self) -> float: ...
+
+    def vary(self, name: str, text: str) -> bool:
+        """Record a variation as a fault, unless shrinking has removed it. Return whether it applies."""
+
+    def report(self, problem: Problem) -> None:
+        """Record a bug in a flow's function, and end the simulation."""
+
+
+@frozen(eq=False)
+class _Coroutine:
+    history: History
+    host: SimulatedHost
+    readings: Readings
+    reports: list[Report]
+
+
+class FlowFunctions:
+    """The coroutines of a simulation. Without `is_checking`, they run as in a unit test: once, and with real clocks.
+
+    Attributes:
+        calls: The number of calls and restarts so far.
+        errors: The exception with which each function has failed.
+        histories: Those of all functions, if they are checked.
+    """
+
+    def __init__(self, program: Program, seed: int, observer: FunctionObserver, *, is_checking: bool) -> None:
+        self._program, self._seed, self._observer, self._is_checking = program, seed, observer, is_checking
+        self.isolate: Callable[[], AbstractContextManager[object]] = nullcontext  # from the tier
+        self.calls = self.restarts = 0
+        self.errors: dict[StepKey, BaseException] = {}
+        self.histories: list[History] = []
+        self.variables = ModuleState()
+        self._coroutines: dict[StepKey, _Coroutine] = {}
+        self._deadlines: list[float] = []
+        self._base = program.base  # of the latest flow, which its tasks are likely to share
+
+    def close(self) -> None:
+        """Unwind the coroutines, and undo their changes to modules, on which the next simulation must not depend."""
+        while self._coroutines:
+            self._evict(self._coroutines.popitem()[1])
+        self.variables.restore()
+
+    def _evict(self, coroutine: _Coroutine) -> None:
+        with controlled(self._program, coroutine.readings):
+            coroutine.host.close()
+
+    # Activations
+
+    def activate(self, assignment: Assignment) -> Outcome:
+        """Run an attempt of a flow's function. Raises UsageError if it cannot be loaded."""
+        attempt = InlineAttempt(self._program.locate(assignment))
+        page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
+        with self.isolate():
+            coroutine = self._coroutine(attempt, page)
+            if page.length < len(coroutine.history.entries):  # a later attempt has replaced this one
+                return Outcome("lost")
+            try:
+                report = self._advance(coroutine, attempt, page)
+            except StepFailure as failure:
+                return attempt.failed(failure)
+            except (Diverged, CodecError) as error:
+                self._observer.report(Problem("replay", "", error.message, error.hint or ""))
+                return attempt.failed(StepFailure("replay", error.message))
+            if report.status == "suspended":
+                return Outcome("suspended", adds=encode_activation(report.activation))
+            return run_inline(final_outcome(attempt, coroutine.host, report))
+
+    def _coroutine(self, attempt: InlineAttempt, page: JournalPage) -> _Coroutine:
+        assignment = attempt.assignment
+        if (coroutine := self._coroutines.get(assignment.key)) is not None:
+            if coroutine.host.execution.can_continue(page):
+                return coroutine
+            self._evict(self._coroutines.pop(assignment.key))
+        seed = page.seed or stream(self._seed, "flow", *assignment.key, page.epoch).u64() >> 2 or 1
+        readings = Readings(seed, self._observer.wall_seconds)
+        history = History(assignment.node, assignment.base, replace(page, seed=seed), readings=readings.values)
+        host = SimulatedHost(attempt, self._program, history)
+        coroutine = self._coroutines[assignment.key] = _Coroutine(history, host, readings, [])
+        self._base = assignment.base
+        if self._is_checking:
+            self.histories.append(history)
+            self.variables.add(self._program.modules)
+        return coroutine
+
+    def _advance(self, coroutine: _Coroutine, attempt: InlineAttempt, page: JournalPage) -> Report:
+        now = self._observer.wall_seconds
+        coroutine.history.extend(page)
+        coroutine.readings.now = max(now, coroutine.readings.now)
+        with controlled(self._program, coroutine.readings) if self._is_checking else nullcontext():
+            report = coroutine.host.activate(attempt, page)
+        if isinstance(report.error, KeyboardInterrupt):
+            raise report.error
+        if report.error is not None:
+            self.errors[attempt.assignment.key] = report.error
+        calls = [new.call for new in report.activation.calls]
+        self.calls += len(calls) + report.activation.restarts
+        self.restarts += report.activation.restarts
+        self._deadlines += (now + call.sleep_ms / 1000 for call in calls if call.sleep_ms)
+        if self._is_checking and not report.activation.needs_page:
+            coroutine.reports.append(report)
+            self._check(coroutine)
+        return report
+
+    # Replay
+
+    def _check(self, coroutine: _Coroutine) -> None:
+        number, report = len(coroutine.reports), coroutine.reports[-1]
+        is_due = number <= ALWAYS_REPLAYED or number.bit_count() == 1 or report.status != "suspended"
+        if isinstance(report.error, FlowError):
+            self._observer.report(Problem("flow", report.error.message, report.error.message, report.error.hint or ""))
+        elif is_due and (difference := self._replay(coroutine, None)):
+            self._observer.report(self._diagnose(coroutine, difference))
+
+    def _replay(self, coroutine: _Coroutine, varied: tuple[Read, ...] | None) -> str:
+        history, report = coroutine.history, coroutine.reports[-1]
+        seed = stream(history.page.seed, "replay", len(coroutine.reports)).u64()
+        readings = Readings(seed, coroutine.readings.now, history.readings, varied)
+        readings.delay()
+        return replay(self._program, history, readings, None if report.status == "suspended" else report)
+
+    def _diagnose(self, coroutine: _Coroutine, difference: str) -> Problem:
+        """Find the cause of a divergence, by replaying with no reading varied and then with one at a time."""
+        reads, difference = list(coroutine.history.readings), f"a replay diverges: {difference}"
+        if reads and not self._replay(coroutine, ()):
+            read = next((read for read in reads if self._replay(coroutine, (read,))), reads[0])
+            text = f"the flow depends on `{read.source}` at {read.line}, so {difference}"
+            return Problem("replay", read.line, text, f"{read.fix}, or call it in a task")
+        if names := ", ".join(f"`{name}`" for name in self.variables.changed()):
+            hint = "keep it in a local variable of the flow, or behind a task; a replay starts with whatever it holds"
+            return Problem("replay", "variables", f"the flow keeps state in the global {names}, so {difference}", hint)
+        return Problem("replay", "", difference, _GENERAL_FIX)
+
+    # Mocked tasks
+
+    def delay_us(self, path: str) -> int:
+        """Return how much longer a step takes, so that it loses a race against another step or a timer."""
+        rng, now = stream(self._seed, SLOW, path), self._observer.wall_seconds
+        if not (self._is_checking and self._seed % 2 and rng.chance(SLOW_RATE)):
+            return 0
+        self._deadlines = [deadline for deadline in self._deadlines if deadline > now]
+        seconds = rng.choice([SLOW_SECONDS, *(deadline - now + 1 for deadline in self._deadlines)])
+        return int(seconds * 1e6) if self._observer.vary(f"{path}:{SLOW}", f"`{path}` will be slow") else 0
+
+    def result(self, node: Node, name: str, path: str, mocked: Any = NOT_GIVEN, response: Any = None) -> Any:
+        """Return the stored result of a task, in its annotated type. Raises UsageError.
+
+        Args:
+            node: The task's node.
+            name: Its name in `[sim]`.
+            path: The path of its step.
+            mocked: The result that the user has set, in stored form.
+            response: What a model has responded, which is used as far as it fits.
+        """
+        annotation = self._program.resolve(node, self._base).returns
+        if mocked is not NOT_GIVEN:
+            try:
+                return _converted(annotation, mocked)
+            except (TypeError, ValueError, CodecError) as error:
+                raise UsageError(f"the mocked result of `{name}` does not match its annotation: {error}") from None
+        if annotation is inspect.Parameter.empty:
+            self._program.untyped[name] = None
+        try:
+            example = self._example(annotation, path)
+            stored = Encoder(None).exact(example)
+        except Exception as error:  # it may come from a constructor
+            hint = f"set it with {mock_table(name)} returns = …"
+            raise UsageError(f"cannot generate a result for `{name}`: {error}", hint=hint) from None
+        for candidate in () if response is None else _merged(example, response):
+            with suppress(TypeError, ValueError, CodecError):
+                return _converted(annotation, candidate)
+        return stored
+
+    def _example(self, annotation: Any, path: str) -> Any:
+        number = int(match[1]) if (match := _OCCURRENCE.search(path)) else 1
+        example = example_of(annotation, number)
+        if self._is_checking and self._seed % 4 >= 2:
+            other = example_of(annotation, number, stream(self._seed, VARIED, path).choice)
+            text = f"`{path}` will return {_describe(other)}"
+            if other != example and self._observer.vary(f"{path}:{VARIED}", text):
+                return other
+        return example
+
+    def exception(self, node: Node, error_type: str) -> bytes:
+        """Return the stored exception for an injected error such as `python.Declined`. Raises UsageError."""
+        function = inspect.unwrap(self._program.resolve(node, self._base).function)
+        namespaces = [getattr(function, "__globals__", {}), *map(vars, self._program.modules.values())]
+        return store_exception(example_error(error_type.removeprefix("python."), namespaces))
+
+
+def _converted(annotation: Any, stored: Any) -> Any:
+    decoder = Decoder()
+    is_untyped = annotation is inspect.Parameter.empty
+    value = decoder.decode(stored) if is_untyped else convert_typed(annotation, stored, decoder, lambda cls: True)
+    return Encoder(None).exact(value)
+
+
+def _merged(example: Any, response: Any) -> Iterator[Any]:
+    """Yield the example with the fields of a response, and then the response itself."""
+    with suppress(TypeError):
+        yield (
+            example.model_dump(mode="json") if hasattr(example, "model_dump") else msgspec.to_builtins(example)
+        ) | response
+    yield response
+
+
+def _describe(value: Any) -> str:
+    """Describe a value identically in every process, which `repr` does not do for sets."""
+    return repr(value) if value is None or isinstance(value, (bool, int, str)) else f"another {type(value).__name__}"

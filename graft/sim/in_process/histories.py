@@ -1,0 +1,146 @@
+"""The recorded history of an async flow's function, and its replay.
+
+A simulated run is driven by one coroutine that is never evicted. Replays run next to it, and are evicted once they have
+been compared with it. A replay that drove the run would mix its clock readings into the history, and no further replay
+could then tell which reading is to blame.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from attrs import Factory, define
+
+import graft.flow_runtime as flow_runtime
+from graft.async_flows.execution import Diverged, Report, describe_call
+from graft.expressions import ProgramCache
+from graft.plan import Node
+from graft.plan.calls import JournalPage, PageEntry
+from graft.plan.tags import displayed
+from graft.sim.in_process.attempts import InlineAttempt
+from graft.sim.in_process.nondeterminism import Read, Readings, imported_sources, reading
+from graft.sim.in_process.program import Program
+from graft.values import CodecError, Encoder
+from graft.worker.assignment import Assignment
+from graft.worker.kinds.async_flows import FlowHost
+
+MAX_SHOWN: Final = 160  # characters of a result or a call
+_encode: Final = msgspec.json.Encoder(order="sorted").encode
+_decode_entries: Final = msgspec.json.Decoder(list[PageEntry]).decode
+
+
+class Problem(NamedTuple):
+    """The parts of a `Finding` about a flow's function."""
+
+    rule: str
+    subject: str
+    text: str
+    hint: str
+
+
+@define(eq=False)
+class History:
+    """All that a replay needs, in any process.
+
+    Attributes:
+        page: The latest page, without its entries.
+        entries: The journal as JSON, because an execution may mutate the values that it reads.
+        params: The stored form of the function's arguments. Validating them again could generate other defaults.
+        readings: What the first execution has read from clocks and random sources.
+        lines: The source locations of its calls.
+    """
+
+    node: Node
+    base: Path
+    page: JournalPage
+    entries: list[bytes] = Factory(list)
+    params: bytes = b""
+    readings: dict[Read, list[float]] = Factory(dict)
+    lines: set[str] = Factory(set)
+
+    def extend(self, page: JournalPage) -> None:
+        self.page = msgspec.structs.replace(page, start=0, entries=[], seed=self.page.seed)
+        for entry in page.entries[len(self.entries) - page.start :] if page.start <= len(self.entries) else ():
+            self.entries.append(msgspec.json.encode(entry))
+            if entry.call is not None:
+                self.lines.add(entry.call.line)
+
+    def whole_page(self) -> JournalPage:
+        entries = _decode_entries(b"[%s]" % b",".join(self.entries))
+        return msgspec.structs.replace(self.page, entries=entries, length=len(entries))
+
+
+class SimulatedHost(FlowHost):
+    """A coroutine for a history, whose page has the seed."""
+
+    def __init__(self, attempt: InlineAttempt, program: Program, history: History) -> None:
+        function = program.resolve(history.node, history.base)
+        super().__init__(attempt, function, function.flow, history.page)
+        self._program, self._history = program, history
+
+    def bind_params(self) -> dict[str, Any]:
+        if not self._history.params:
+            self._history.params = msgspec.json.encode(self.encode(super().bind_params(), True))
+        params: dict[str, Any] = self.decoder(True).decode(msgspec.json.decode(self._history.params))
+        return params
+
+    def template(self, spec: Any) -> bytes:
+        return flow_runtime.template(self._flow, spec, self.execution.secrets, self._history.base, self._program)
+
+
+class _ReplayHost(SimulatedHost):
+    def template(self, spec: Any) -> bytes:
+        return b"{}"  # a replay records nothing
+
+
+@contextmanager
+def controlled(program: Program, readings: Readings) -> Iterator[None]:
+    """Run a flow's code with simulated clocks and random numbers, and discard its output."""
+    level, output, imported = logging.root.manager.disable, io.StringIO(), imported_sources(program.modules.values())
+    logging.disable()
+    try:
+        with redirect_stdout(output), redirect_stderr(output), reading(readings, imported):
+            yield
+    finally:
+        logging.disable(level)
+
+
+def replay(program: Program, history: History, readings: Readings, ending: Report | None = None) -> str:
+    """Replay a history and evict the coroutine. Return how it differs, or "".
+
+    `ending` is the report of the first execution, if that has finished and the results are to be compared too.
+    """
+    assignment = Assignment("", (0, 0, 0), 0, 1, "", history.node, str, {}, history.base, "", ProgramCache(), 1 << 40)
+    host = _ReplayHost(attempt := InlineAttempt(assignment), program, history)
+    with controlled(program, readings):
+        try:
+            report = host.activate(attempt, history.whole_page())
+            if isinstance(report.error, KeyboardInterrupt):
+                raise report.error
+            if ending is not None and _describe(report) != _describe(ending):
+                earlier, now = (_describe(other, displayed)[:MAX_SHOWN] for other in (ending, report))
+                return f"earlier, it {earlier}; now, it {now}"
+        except Diverged as error:
+            return error.message.partition(": ")[2]
+        finally:
+            host.close()
+    return ""
+
+
+def _describe(report: Report, show: Callable[[Any], Any] = lambda stored: stored) -> str:
+    if report.activation.calls:
+        return f"called {describe_call(report.activation.calls[0].call)}"
+    if report.status != "succeeded":
+        return f"was {report.status}" if report.error is None else f"raised {type(report.error).__name__}"
+    if report.activation.restarts:
+        return f"restarted with {_encode(show(report.value)).decode()}"
+    try:
+        return f"returned {_encode(show(Encoder(None).exact(report.value))).decode()}"
+    except CodecError:
+        return f"returned a {type(report.value).__name__}"

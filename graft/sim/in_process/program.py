@@ -1,0 +1,142 @@
+"""The Python code of a simulated flow, which all its runs share."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from graft.errors import UsageError
+from graft.plan import Node, Plan
+from graft.plan.actions import PythonAction
+from graft.plan.sim_settings import Simulation
+from graft.usercode.functions import PythonFunction, inspect_function
+from graft.usercode.importer import TargetProblem, import_target
+from graft.usercode.source_tracking import is_project_code
+from graft.worker.assignment import Assignment
+
+Importing = Callable[[str], AbstractContextManager[object]]
+"""A function that confines the import of a target."""
+
+_OWN_PACKAGES: Final = ("graft", "graft_dsl")
+_BUILT_IN_STEPS: Final = {"exec_": "exec"}  # those whose default name is not that of their function
+
+
+class Program:
+    """The functions of a flow, by target. It is the `Recorder` of `graft.app.flows.templates`.
+
+    A function that the compiler has seen is used as it is. So a test may define it anywhere, and patch what it calls.
+
+    Attributes:
+        on_template: Called with each template, and with the settings that its compilation has inferred.
+        modules: The project's modules that the async flows can reach, by name.
+        untyped: The mocked tasks that have no return annotation.
+        sub_flows: The names of the steps that have run other flows.
+    """
+
+    def __init__(self) -> None:
+        self.base = Path.cwd()  # of the root flow
+        self.importing: Importing = nullcontext
+        self.on_template: Callable[[Plan, Simulation], None] = lambda plan, simulation: None
+        self.modules: dict[str, ModuleType] = {}
+        self.untyped: dict[str, None] = {}
+        self.sub_flows = set[str]()
+        self._objects: dict[str, Any] = {}
+        self._functions: dict[tuple[str, Path], PythonFunction] = {}
+
+    def target_of(self, task: Any) -> str:
+        """Return the target for a task or a flow, which is its importable name if it has one."""
+        function = function_of(task)
+        target = f"{function.__module__}:{re.sub('[<>]', '', function.__qualname__)}"
+        while function_of(self._objects.setdefault(target, task)) is not function:
+            target += "_"
+        return target
+
+    def compiled(self, template: Plan, simulation: Simulation) -> None:
+        self.sub_flows.update(node.name for node in template.root.nodes if node.action.is_scope)
+        self.on_template(template, simulation)
+
+    def locate(self, assignment: Assignment) -> Assignment:
+        """Give an assignment the real directory of its flow. A simulated run has the directory `/`."""
+        return replace(assignment, base=Path(os.path.normpath(self.base / assignment.base.relative_to("/"))))
+
+    def resolve(self, node: Node, base: Path) -> PythonFunction:
+        """Return the function of a `python` node. Raises UsageError."""
+        assert isinstance(node.action, PythonAction)
+        target = node.action.target
+        if (function := self._functions.get((target, base))) is None:
+            code = self._objects[target] if target in self._objects else self._import(target, base)
+            function = self._functions[target, base] = inspect_function(target, code)
+            if function.flow is not None:
+                self._add_module(sys.modules.get(function.function.__module__))
+        return function
+
+    def _import(self, target: str, base: Path) -> Any:
+        base = base.resolve()
+        with self.importing(target):
+            try:
+                return import_target(target, base)
+            except TargetProblem as problem:
+                raise UsageError(problem.message, hint=problem.hint or None) from None
+            except Exception as error:
+                raise UsageError(f"`{target}` cannot be imported: {type(error).__name__}: {error}") from error
+
+    def _add_module(self, module: ModuleType | None) -> None:
+        if module is None or module.__name__ in self.modules or not _is_in_project(module):
+            return
+        self.modules[module.__name__] = module
+        for value in list(vars(module).values()):
+            owner = value if isinstance(value, type) or inspect.isfunction(value) else type(value)
+            self._add_module(value if isinstance(value, ModuleType) else sys.modules.get(owner.__module__))
+
+    def mentioned_names(self) -> set[str]:
+        """Return the names and strings in the code of the async flows and their helpers.
+
+        A step that no run has reached can have one of these names. Any other is taken for a misspelling.
+        """
+        names = set[str]()
+        functions = [entry.function for entry in self._functions.values() if entry.flow is not None]
+        for function in functions:
+            function = inspect.unwrap(function)
+            own = set(_names_in(function.__code__))
+            closure = inspect.getclosurevars(function).nonlocals
+            for value in (*closure.values(), *_globals_named(own, function.__globals__, self.modules)):
+                helper = getattr(value, "function", value) if type(value).__module__.startswith("graft_dsl") else value
+                if inspect.isfunction(helper) and helper not in functions:
+                    names.add(helper.__name__)
+                    functions += [helper] if _is_in_project(sys.modules.get(helper.__module__)) else []
+            names |= own
+        return {_BUILT_IN_STEPS.get(name, name) for name in names}
+
+
+def function_of(task: Any) -> Any:
+    return getattr(task, "__graft_function__", task)
+
+
+def _is_in_project(module: ModuleType | None) -> bool:
+    if module is None or module.__name__.partition(".")[0] in _OWN_PACKAGES:
+        return False
+    file = vars(module).get("__file__")
+    return is_project_code(file) if isinstance(file, str) else module.__name__ == "__main__"
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in(constant)
+        elif isinstance(constant, str):
+            yield constant
+
+
+def _globals_named(names: set[str], namespace: dict[str, Any], modules: dict[str, ModuleType]) -> Iterator[Any]:
+    for table in (namespace, *map(vars, modules.values())):
+        yield from (table[name] for name in names & table.keys())
