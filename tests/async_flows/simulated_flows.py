@@ -1,10 +1,13 @@
 """Async flows for `graft sim`. A comment marks the line that a finding must name."""
 
+# ruff: noqa: DTZ001, DTZ005, ASYNC110
+
 import asyncio
 import logging
 import random
 import time
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
@@ -96,9 +99,9 @@ async def branches_on_now():
 
 @flow
 async def measures_time():
-    started = monotonic()
+    started = monotonic()  # measures_time
     await sleep("1h")
-    await note("late" if monotonic() - started > 60 else "early")  # measures_time
+    await note("late" if monotonic() - started > 60 else "early")
 
 
 @flow
@@ -160,7 +163,7 @@ async def parent_of_a_bug():
 @flow(sim={"invariant": [{"at_end": "run.status != 'succeeded' or count('charge') == 1"}]})
 async def ships_unpaid():
     with graft.move_on_after("1h"):
-        await quote("a")
+        await quote("a")  # ships_unpaid
         await charge("visa", Decimal(1))
     await note("ship")
 
@@ -172,18 +175,26 @@ async def charges_too_early():
             await quote(vendor)
         await charge("visa", Decimal(1))
 
-    await asyncio.gather(reserve(), pay())
+    await asyncio.gather(reserve(), pay())  # charges_too_early
 
 
 @flow
 async def posts_twice():
     await http("https://example.invalid/a", retry=graft.Retry(3))
-    await http("https://example.invalid/a", method="POST", retry=graft.Retry(3))
+    await http("https://example.invalid/a", method="POST", retry=graft.Retry(3))  # posts_twice
 
 
 @flow(sim={"invariant": [{"always": "count('chrage') <= 1"}]})
 async def misspells_a_step():
     await charge("visa", Decimal(1))
+
+
+@flow(sim={"mock": {"charge": {"model": "payments"}}, "invariant": [{"always": "len(world.payments.charges) <= 1"}]})
+async def retries_a_charge():
+    for _ in range(2):
+        with suppress(RuntimeError):
+            await charge("visa", Decimal(1))
+            return await note("paid")
 
 
 # Correct flows
@@ -200,7 +211,7 @@ async def child(vendor: str):
 
 
 CHECKOUT = {
-    "mock": {"charge": {"fails": {"python.Declined": 0.3}}},
+    "mock": {"charge": {"fails": {"python.Declined": 0.3}, "may_stay": True}},
     "invariant": [
         {"at_end": "run.status == 'succeeded' or count('reserve.undo') >= count('reserve')"},
         {"sometimes": "count('declined') > 0"},
@@ -236,7 +247,8 @@ async def checkout(request: Request):
 
 @flow
 async def subscription(month: int = 1):
-    await note(month)
+    await reserve().undo(release)
+    await charge("visa", Decimal(month))
     await sleep("30d")
     graft.restart(month=month + 1)
 
@@ -261,7 +273,7 @@ def dag_with_an_async_flow():
 
 REAL = {
     "mock": {name: {"real": True} for name in ("reserve", "charge")},
-    "invariant": [{"at_end": "run.status != 'succeeded' or outputs.result == 51"}],
+    "invariant": [{"at_end": "default(outputs.result, 51) == 51"}],
 }
 
 

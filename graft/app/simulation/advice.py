@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from graft.errors import UsageError
+from graft.plan.sim_settings import INVARIANT_KINDS, SLOW
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advice
 from graft.sim.flow.coverage import CoverageReport
@@ -77,6 +78,10 @@ def advise(flow: FlowDecl, simulator: FlowSimulator, sweep: FlowSweep, rerun: Re
 
 def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result: FlowResult) -> Finding:
     """Add the line to change to a built-in finding's hint, and for a timeout also its cause."""
+    if finding.location:
+        return evolve(finding, hint=f"{hint_for_file(finding.hint, '.py')} ({finding.location})")
+    if finding.rule in INVARIANT_KINDS and result.locations and not finding.hint:
+        return evolve(finding, hint=_race_hint(finding, result))
     if finding.rule in SETTINGS:
         hint, source = finding.hint, _locate(flow, finding.subject, SETTINGS[finding.rule])
     elif finding.rule == "calm" and (advice := _timeout_advice(scenario, result)) is not None:
@@ -84,6 +89,17 @@ def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result
     else:
         return evolve(finding, hint=hint_for_file(finding.hint, flow.source.name))
     return evolve(finding, hint=f"{hint_for_file(hint, source.file)} ({source.file}:{source.line})")
+
+
+def _race_hint(finding: Finding, result: FlowResult) -> str:
+    """Suggest a fix for an invariant that an async flow violates only in a certain order, or return ""."""
+    slow = [path for path, _, kind in (name.rpartition(":") for name in result.struck) if kind == SLOW]
+    fix = "await the earlier step before the later one" if "order(" in finding.text else ""
+    if not slow:
+        return fix
+    location = f" ({result.locations[slow[0]]})" if slow[0] in result.locations else ""
+    fix = fix or "handle that outcome too; after a deadline, check the scope's `cancelled_caught`"
+    return f"this happens when `{slow[0]}`{location} loses a race: {fix}"
 
 
 def explain_coverage(flow: FlowDecl, report: CoverageReport) -> CoverageReport:

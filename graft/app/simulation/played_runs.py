@@ -124,7 +124,7 @@ class Mocks:
     """The mocks of a test. `tables` are for the compiler, and `results` holds the functions and values that are not."""
 
     tables: dict[str, Any] = Factory(dict)
-    results: dict[str, Any] = Factory(dict)
+    results: dict[Any, Any] = Factory(dict)
     names: list[str] = Factory(list)  # the keys that may be misspelled
     tasks: dict[Any, Any] = Factory(dict)  # like `results`, by the task's function
 
@@ -137,7 +137,8 @@ class Mocks:
             if not (callable(entry) or isinstance(entry, Mapping)):
                 hint = 'use a function, or a dict such as {"returns": VALUE}'
                 raise UsageError(f"invalid mock for `{getattr(key, '__name__', key)}`: {entry!r}", hint=hint)
-            name, table = getattr(key, "__name__", key), {"returns": entry} if callable(entry) else dict(entry)
+            name = key if isinstance(key, str) else key.function.__name__
+            table = {"returns": entry} if callable(entry) else dict(entry)
             mocks.names.extend([key] if isinstance(key, str) else [])
             if "returns" in table:
                 (mocks.results if isinstance(key, str) else mocks.tasks)[function_of(key)] = table["returns"]

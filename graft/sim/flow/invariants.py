@@ -164,6 +164,7 @@ class Finding:
         hint: A suggested fix.
         line: The length of the trace when the violation was detected.
         values: The operands of a violated invariant, as pairs of source text and abbreviated JSON.
+        location: The source line of the step, if an async flow has called it.
     """
 
     rule: str
@@ -172,6 +173,7 @@ class Finding:
     hint: str = ""
     line: int = 0
     values: tuple[tuple[str, str], ...] = ()
+    location: str = ""
 
     @property
     def key(self) -> tuple[str, str]:
@@ -258,9 +260,11 @@ class InvariantChecker:
         self.exercised: set[str] = set()
         self.findings: dict[tuple[str, str], Finding] = {}
         self.seen: set[str] = set()
+        self._committed = set[str]()  # idempotency keys
+        self.locations: dict[str, str] = {}  # the source lines of the calls of async flows, by path
 
-    def add(self, finding: Finding) -> None:
-        self.findings.setdefault(finding.key, evolve(finding, line=self._line()))
+    def add(self, finding: Finding, path: str = "") -> None:
+        self.findings.setdefault(finding.key, evolve(finding, line=self._line(), location=self.locations.get(path, "")))
 
     def extend_coverage(self, coverage: FlowCoverage) -> FlowCoverage:
         """Add what the run showed about the invariants and models to its coverage."""
@@ -306,7 +310,8 @@ class InvariantChecker:
                     "`trust_check` accepts a negative check while the attempt may still be running on a frozen member"
                     if node.trust_check
                     else "limit `retry` to errors that guarantee the step had no effect",
-                )
+                ),
+                effect.path,
             )
         elif has_lasting_effect(node) and not effect.is_declared:
             self.add(
@@ -316,7 +321,8 @@ class InvariantChecker:
                     f"`{name}` took effect twice but is not declared idempotent",
                     'set effect = "idempotent" if the service honors the idempotency key; otherwise use effect = '
                     '"once" with a `check`',
-                )
+                ),
+                effect.path,
             )
 
     def check_invariants(self) -> None:
@@ -374,6 +380,11 @@ class InvariantChecker:
             if is_violated and invariant.kind in ("at_end", "eventually"):
                 self._report_violation(invariant)
 
+    def commit(self, run: str, prefix: str) -> None:
+        """Accept that the effects so far below a path remain, because their flow has restarted."""
+        effects = self._effects.all
+        self._committed.update(effect.key for effect in effects if effect.run == run and effect.path.startswith(prefix))
+
     def _check_compensation(self, run: str) -> None:
         """Report the effects that remain after a run was compensated."""
         if not any(effect.undoes and effect.run == run for effect in self._effects.all):
@@ -387,13 +398,13 @@ class InvariantChecker:
                 or not has_lasting_effect(planned.node)
             ):
                 continue
-            if effect.run == run and (mock is None or not mock.may_stay):
-                self._report_leftover(effect.name)
+            if effect.run == run and effect.key not in self._committed and (mock is None or not mock.may_stay):
+                self._report_leftover(effect.name, effect.path)
 
-    def _report_leftover(self, name: str) -> None:
+    def _report_leftover(self, name: str, path: str) -> None:
         text = f"the run failed and was compensated, but the effect of `{name}` remains"
         hint = f"add an `undo`, or allow it with {mock_table(name)} may_stay = true"
-        self.add(Finding("left_behind", name, text, hint))
+        self.add(Finding("left_behind", name, text, hint), path)
 
     def _report_violation(self, invariant: FlowInvariant) -> None:
         if (invariant.kind, invariant.text) in self.findings:

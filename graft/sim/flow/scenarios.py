@@ -21,7 +21,7 @@ from graft.plan import Plan
 from graft.plan.calls import is_async
 from graft.plan.sim_settings import RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
-from graft.sim.flow.cluster import ClusterSetup, bootstrap_cluster
+from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, bootstrap_cluster
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import PlannedStep, planned_steps
@@ -100,13 +100,15 @@ def prepare_scenario(
         bootstrap_cluster(plan, setup or ClusterSetup(tuple("abcdefg"[: simulation.members]))),
         _typed_usage(plan, simulation),
     )
+    shapes = dict[object, StepShape]()
+    program = _load_program(founded, simulation, shapes, program) if any(map(is_async, plan.blocks)) else None
+    if program is not None and is_async(plan.root):
+        simulation = evolve(simulation, params={**program.example_params(plan.root), **simulation.params})
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = planned_steps(plan)
     slow_us = slow_latencies_us(plan, simulation, planned)
-    scenario = Scenario(
-        founded, simulation, planned, usage, starts, models, gated=gated_steps(planned), slow_us=slow_us
-    )
-    return _with_program(scenario, program) if any(map(is_async, plan.blocks)) else scenario
+    scenario = Scenario(founded, simulation, planned, usage, starts, models, program=program, shapes=shapes)
+    return evolve(scenario, gated=gated_steps(planned), slow_us=slow_us)
 
 
 def _typed_usage(plan: Plan, simulation: Simulation) -> dict[str, ValueUsage]:
@@ -116,15 +118,17 @@ def _typed_usage(plan: Plan, simulation: Simulation) -> dict[str, ValueUsage]:
     return usage
 
 
-def _with_program(scenario: Scenario, program: Program | None) -> Scenario:
+def _load_program(
+    cluster: BootstrappedCluster, simulation: Simulation, shapes: dict[object, StepShape], program: Program | None
+) -> Program:
     from graft.sim.in_process.program import Program  # see that package
 
-    program, shapes = program or Program(), dict[object, StepShape]()
-    program.base = Path(scenario.simulation.base).resolve()
-    program.importing, program.on_template = scenario.cluster.setup.tier().importing, partial(_add_shapes, shapes)
-    for block in filter(is_async, scenario.cluster.graph.plan.blocks):
+    program = program or Program()
+    program.base = Path(simulation.base).resolve()
+    program.importing, program.on_template = cluster.setup.tier().importing, partial(_add_shapes, shapes)
+    for block in filter(is_async, cluster.graph.plan.blocks):
         program.resolve(block.nodes[-1], program.base / block.directory)
-    return evolve(scenario, program=program, shapes=shapes)
+    return program
 
 
 def _add_shapes(shapes: dict[object, StepShape], template: Plan, inferred: Simulation) -> None:

@@ -240,6 +240,12 @@ class FlowSimulator:
             if invariant.kind == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
         ]
 
+    def _has_untested_end(self) -> bool:
+        """Return whether the runs were stopped early, although the flow is not meant to be endless."""
+        baseline, invariants = self.baseline, self.scenario.simulation.invariants
+        may_end = not baseline.restarts or any(invariant.kind in ("at_end", "eventually") for invariant in invariants)
+        return baseline.status == "running" and may_end and not baseline.findings
+
     def _unknown_steps(self, sweeps: Iterable[FlowSweep]) -> list[str]:
         """Return the names in `[sim]` that the compiler could not check, and that seem to be misspelled."""
         program, simulation = self.scenario.program, self.scenario.simulation
@@ -264,7 +270,7 @@ class FlowSimulator:
         nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
         gaps += real_step_gaps(self.scenario, covered)
         gaps += sorted(covered.gaps, key=lambda gap: gap.text)
-        if self.scenario.program is not None and self.baseline.status == "running" and not self.baseline.findings:
+        if self._has_untested_end():
             text = f"the flow does not end, so runs were stopped after {EXTRA_CALLS} calls without their final checks"
             gaps.append(Gap("endless", "", text, "if it should end, set the results that end it in [sim.mock]"))
         nodes = dict(sorted(covered.calls.items())) | nodes

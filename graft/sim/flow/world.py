@@ -23,6 +23,7 @@ from graft.expressions import ProgramCache
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import FailAction
+from graft.plan.calls import FUNCTION_NAME
 from graft.plan.sim_settings import FORCED_FAILOVER, LOST_REPLY, NO_ANSWER, REGION_FAULTS, Mock, Simulation
 from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
@@ -38,11 +39,20 @@ from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
 from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
-from graft.sim.flow.steps import ERRORS, PREEMPTION, MockAttempt, MockWorker, StepShape, error_message, known_name
+from graft.sim.flow.steps import (
+    ERRORS,
+    PREEMPTION,
+    MockAttempt,
+    MockWorker,
+    StepShape,
+    error_message,
+    known_name,
+    task_name,
+)
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, WHEN_FALSE
+from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, WHEN_FALSE
 
 if TYPE_CHECKING:
     from graft.sim.in_process.histories import History, Problem
@@ -196,7 +206,9 @@ class FlowResult:
         outputs: The outputs of the run, or None if it did not succeed.
         world: The public attributes of each model.
         symptoms: The observations on which advice is based.
-        calls: The number of calls and restarts of async flows.
+        calls: The number of calls that async flows have made, including `restarts`.
+        restarts: The number of times that they have restarted.
+        locations: The source line of each of those calls, by path.
         histories: The histories of those flows, for replays in other processes.
     """
 
@@ -218,6 +230,8 @@ class FlowResult:
     coverage: FlowCoverage = Factory(FlowCoverage)
     symptoms: frozenset[Symptom] = frozenset()
     calls: int = 0
+    restarts: int = 0
+    locations: Mapping[str, str] = Factory(dict)
     histories: tuple[History, ...] = field(default=(), eq=False, repr=False)
 
 
@@ -368,9 +382,8 @@ class FlowWorld:
         if executor:
             self._jobs[path] = None
         subject = "" if attempt.process.id else f"the executor {executor} "
-        self.log(
-            f"{subject}starts `{path}`{' again' if attempt.number > 1 else ''}", attempt.process.id, opens=attempt.id
-        )
+        again = " again" if attempt.number > 1 else ""
+        self.log(f"{subject}starts {self._label(path)}{again}", attempt.process.id, opens=attempt.id)
         self._injection_point(attempt.process.id)
         self.checker.check_invariants()
         failure, fault = self._failure_for(path, attempt.number)
@@ -426,7 +439,7 @@ class FlowWorld:
         """Return what the async flows add to the coverage."""
         functions, covered = self.steps.functions, FlowCoverage()
         if functions is not None:
-            covered.ran = self.checker.measures.started_steps
+            covered.ran = {name for name in self.checker.measures.started_steps if task_name(name) == name}
             for name, node in self.steps.effects.nodes.items():
                 attached = {name: node, f"{name}.undo": node.undo, f"{name}/check": node.check}
                 covered.calls |= {name: node for name, node in attached.items() if node is not None}
@@ -456,6 +469,11 @@ class FlowWorld:
             if status == "timed_out" and (deadline := self._deadline_of(path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
+            if self.steps.functions is not None:
+                self._note_call(process, (report.run, scope, ordinal), path, status)
+                if reason == RESTARTED and status == "succeeded":
+                    self.log(f"`{path}` restarts")
+                    self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
             if path in self.prompted:
                 self._symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
@@ -469,19 +487,22 @@ class FlowWorld:
                 self.log(f"`{path}` {outcome}")
             elif status == "waiting" and reason.startswith(AWAITING):
                 continue
-            elif status == "succeeded" and self._is_timer(process, report.run, scope, ordinal):
-                self.log(f"the timer `{path}` fires")
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
 
-    def _is_timer(self, process: FlowMember, run: int, scope: int, ordinal: int) -> bool:
-        """Return whether a step is a sleep or a deadline of an async flow."""
-        if self.steps.functions is None:
-            return False
+    def _note_call(self, process: FlowMember, key: StepKey, path: str, status: str) -> None:
+        """Record the source line of a step that an async flow has called, and trace it if it is a timer."""
         values = process.orchestrator.values
-        record = values.scope(run, scope)
-        journal = values.journal(record) if record.history is not None else None
-        return journal is not None and ordinal in journal.calls and not journal.calls[ordinal].call.template
+        record = values.scope(*key[:2])
+        journal = None if record.history is None else values.journal(record)
+        if journal is not None and (named := journal.calls.get(key[2])) is not None:
+            self.checker.locations[path] = named.call.line
+            if status == "succeeded" and not named.call.template:
+                self.log(f"the timer {self._label(path)} fires")
+
+    def _label(self, path: str) -> str:
+        location = self.checker.locations.get(path)
+        return f"`{path}` ({location})" if location else f"`{path}`"
 
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
@@ -761,6 +782,8 @@ class FlowWorld:
             outputs=self._outputs(),
             world=self.steps.world.facts(),
             calls=0 if functions is None else functions.calls,
+            restarts=0 if functions is None else functions.restarts,
+            locations=self.checker.locations,
             histories=() if functions is None else tuple(functions.histories),
         )
 

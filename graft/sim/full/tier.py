@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -50,7 +50,6 @@ class TrioTier:
 
     max_idle_events = MAX_IDLE_EVENTS
     injectors = INJECTORS
-    importing = staticmethod(importing)
 
     def __init__(self) -> None:
         self._nursery: trio.Nursery
@@ -102,6 +101,10 @@ class TrioTier:
             world.note_retried(call.name for call in self._environment.calls if call.follows_success)
             for finding in IdempotencyCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
                 world.checker.add(finding)
+
+    @staticmethod
+    def importing(target: str) -> AbstractContextManager[object]:
+        return importing(target)
 
     @contextmanager
     def isolate(self) -> Iterator[None]:

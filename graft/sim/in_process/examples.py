@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import inspect
+import os
 import typing
 from collections import abc
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,6 +16,8 @@ from pathlib import Path
 from types import NoneType
 from typing import Any, Final
 from uuid import UUID
+
+import msgspec
 
 from graft.errors import UsageError
 from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
@@ -65,8 +68,10 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
     if cls in UNIONS:
         members = sorted(args, key=lambda member: member is NoneType)
         return None if level >= MAX_LEVELS and NoneType in members else part(choose(members))
-    if cls is typing.Literal or cls is bool or (isinstance(cls, type) and issubclass(cls, Enum)):
-        return choose((True, False) if cls is bool else args or list(cls))
+    if cls is typing.Literal or cls is bool:
+        return choose(args or (True, False))
+    if isinstance(cls, type) and issubclass(cls, Enum):
+        return choose(list(cls))
     if cls is NodeResult:
         return part(args[0] if args else Any)
     if not isinstance(cls, type):
@@ -86,6 +91,15 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
         concrete: Any = (set if issubclass(cls, abc.Set) else list) if inspect.isabstract(cls) else cls
         return concrete(part(item, number) for number in numbers)
     raise TypeError(f"{cls.__name__} is not supported")
+
+
+def json_form(example: Any) -> Any:
+    """Return an example as a user would submit it. Raises TypeError."""
+    return msgspec.to_builtins(example, str_keys=True, order="deterministic", enc_hook=_json_part)
+
+
+def _json_part(value: Any) -> Any:
+    return value.model_dump(mode="json") if is_model(type(value)) else os.fspath(value)
 
 
 def example_error(name: str, namespaces: Iterable[dict[str, Any]]) -> BaseException:

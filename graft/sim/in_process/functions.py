@@ -20,7 +20,7 @@ from graft.plan import Node
 from graft.plan.calls import JOURNAL, JournalPage, encode_activation
 from graft.plan.sim_settings import SLOW, VARIED, mock_table
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
-from graft.sim.in_process.examples import example_error, example_of
+from graft.sim.in_process.examples import example_error, example_of, json_form
 from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
 from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
 from graft.sim.in_process.program import Program
@@ -33,7 +33,7 @@ from graft.worker.kinds.async_flows import final_outcome
 
 ALWAYS_REPLAYED: Final = 32  # activations of a history; later ones are replayed at powers of two, and at the end
 SLOW_SECONDS: Final = 10.0  # enough to lose against other mocked steps and against answers
-SLOW_RATE: Final = 300  # per mille of the steps, in every other seed
+SLOW_RATES: Final = (400, 150, 40)  # per mille of the steps, in every other seed; a race needs only one slow step
 NOT_GIVEN: Final[Any] = object()
 _OCCURRENCE: Final = re.compile(r"-(\d+)(?:@\d+)?$")
 _GENERAL_FIX: Final = (
@@ -66,7 +66,7 @@ class FlowFunctions:
     """The coroutines of a simulation. Without `is_checking`, they run as in a unit test: once, and with real clocks.
 
     Attributes:
-        calls: The number of calls and restarts so far.
+        calls: The number of calls so far, including `restarts`.
         errors: The exception with which each function has failed.
         histories: Those of all functions, if they are checked.
     """
@@ -80,6 +80,7 @@ class FlowFunctions:
         self.variables = ModuleState()
         self._coroutines: dict[StepKey, _Coroutine] = {}
         self._deadlines: list[float] = []
+        self._slow_rate = stream(seed, SLOW).choice(SLOW_RATES) if is_checking and seed % 2 else 0
         self._base = program.base  # of the latest flow, which its tasks are likely to share
 
     def close(self) -> None:
@@ -183,8 +184,9 @@ class FlowFunctions:
     def delay_us(self, path: str) -> int:
         """Return how much longer a step takes, so that it loses a race against another step or a timer."""
         rng, now = stream(self._seed, SLOW, path), self._observer.wall_seconds
-        if not (self._is_checking and self._seed % 2 and rng.chance(SLOW_RATE)):
+        if not rng.chance(self._slow_rate):
             return 0
+        self._slow_rate = min(SLOW_RATES)
         self._deadlines = [deadline for deadline in self._deadlines if deadline > now]
         seconds = rng.choice([SLOW_SECONDS, *(deadline - now + 1 for deadline in self._deadlines)])
         return int(seconds * 1e6) if self._observer.vary(f"{path}:{SLOW}", f"`{path}` will be slow") else 0
@@ -245,9 +247,7 @@ def _converted(annotation: Any, stored: Any) -> Any:
 def _merged(example: Any, response: Any) -> Iterator[Any]:
     """Yield the example with the fields of a response, and then the response itself."""
     with suppress(TypeError):
-        yield (
-            example.model_dump(mode="json") if hasattr(example, "model_dump") else msgspec.to_builtins(example)
-        ) | response
+        yield json_form(example) | response
     yield response
 
 

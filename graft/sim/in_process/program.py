@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final
@@ -15,9 +15,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from graft.errors import UsageError
-from graft.plan import Node, Plan
+from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import Simulation
+from graft.plan.types import problems
+from graft.sim.in_process.examples import example_of, json_form
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, import_target
 from graft.usercode.source_tracking import is_project_code
@@ -96,6 +98,16 @@ class Program:
         for value in list(vars(module).values()):
             owner = value if isinstance(value, type) or inspect.isfunction(value) else type(value)
             self._add_module(value if isinstance(value, ModuleType) else sys.modules.get(owner.__module__))
+
+    def example_params(self, flow: Block) -> dict[str, Any]:
+        """Return JSON for the required params of an async flow, where their annotations say more than their types."""
+        function, examples = self.resolve(flow.nodes[-1], self.base), {}
+        for param in flow.params:
+            if param.default is None and not (param.values or param.min is not None or param.max is not None):
+                with suppress(Exception):  # a constructor may raise anything; the declared type then has to do
+                    if not problems(param.type, value := json_form(example_of(function.params[param.name].annotation))):
+                        examples[param.name] = value
+        return examples
 
     def mentioned_names(self) -> set[str]:
         """Return the names and strings in the code of the async flows and their helpers.
