@@ -14,6 +14,11 @@ from attrs import frozen
 if TYPE_CHECKING:
     from graft.plan import Plan
 
+DRY_RUN: Final = "dry-run"
+"""The `data` of an upgrade that is only checked. It is always rejected, so that no layer takes it for a change."""
+DRY_RUN_PASSED: Final = "this was a dry run: the upgrade passed its checks"  # the message of that `RunConflict`
+SAME_PLAN: Final = "already uses this plan"  # ends the message for an upgrade that would change nothing
+
 
 @frozen
 class Resume:
@@ -40,7 +45,7 @@ class Upgrade:
     base: str = ""
     keep: Sequence[str] = ()
     reason: str = ""
-    data: list[str] | None = None
+    data: list[str] | str | None = None  # the paths of nodes to run again, or `DRY_RUN`
 
 
 @frozen

@@ -17,13 +17,15 @@ from graft.app.analysis.changed_files import bundled_files, walk_nodes
 from graft.app.analysis.changes import MAX_FLOWS
 from graft.app.analysis.retry_preview import upgrade_hint
 from graft.app.flows.loading import compile_flow
+from graft.app.flows.pinning import project_modules
 from graft.errors import GraftError
 from graft.plan import plan_hash
 from graft.plan.actions import PythonAction
+from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
-from graft.usercode.by_value.files import is_by_value
+from graft.usercode.by_value.files import DIRECTORY, is_by_value
 from graft.usercode.importer import source_of
 from graft.worker.cache.imported_modules import target_modules
 from graft_dsl.grammar.names import flow_name
@@ -42,12 +44,35 @@ async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
             "  its tasks were sent from a script or notebook, and a retry uses those copies",
             f"    to upgrade it to edited tasks, call `graft.get_run({run.run_id!r}, FLOW).retry()` there",
         ]
+    if split_base(run.flow_base) is None and any(map(is_async, run.plan.blocks)):
+        return await _describe_pinned(source, run)
     below = run.flow_base.partition("/")[2] or "."
     bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240
     with suppress(OSError):
         if not trio.lowlevel.in_trio_run():  # `--plan` reads a data directory without an event loop
             return _describe(run, targets, bundled)
         return await trio.to_thread.run_sync(_describe, run, targets, bundled)
+    return []
+
+
+async def _describe_pinned(source: RunReader, run: RunView) -> list[str]:
+    """Report a module that was edited since the run was started or last upgraded, which is when it was pinned."""
+    pinned_at = run.started_at
+    if run.upgrades:
+        events = await source.events(run.run_id)
+        pinned_at = max((event.at for event in events if event.reason.startswith("upgraded ")), default=0)
+    return _describe_edited(run, pinned_at)
+
+
+def _describe_edited(run: RunView, pinned_at: int) -> list[str]:
+    base, function = Path(run.flow_base), run.plan.root.nodes[-1].action
+    with suppress(OSError):
+        modules = project_modules(run.plan, base) if (base / DIRECTORY).is_dir() else []
+        if edited := [module for module in modules if module.stat().st_ctime * 1000 > pinned_at]:
+            flow = function.target if is_async(run.plan.root) and isinstance(function, PythonAction) else "FLOW"
+            if (file := source_of(flow, base)) is not None and file.parent == base:
+                flow = f"{os.path.relpath(file)}:{flow.partition(':')[2]}"
+            return upgrade_hint(run, os.path.relpath(edited[0]), flow, "code")
     return []
 
 
@@ -77,7 +102,7 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
     """Yield the functions in `file` that define a flow called `name`."""
     with suppress(OSError, SyntaxError, ValueError, RecursionError):
         for node in ast.parse(read_file(file)).body:
-            if isinstance(node, ast.FunctionDef):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 for decorator in map(ast.unparse, node.decorator_list):
                     is_named = flow_name(node.name) == name or f"name={name!r}" in decorator
                     if is_named and decorator.partition("(")[0].endswith("flow"):

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
-from graft.api.operations import Resolve, Resume, Retry, Upgrade
+from graft.api.operations import DRY_RUN, DRY_RUN_PASSED, Resolve, Resume, Retry, Upgrade
 from graft.app.analysis.outline import plan_path, run_nodes
 from graft.app.analysis.retry_preview import describe_retry, parked_steps
 from graft.app.analysis.upgrade_preview import describe_upgrade
@@ -148,6 +148,15 @@ async def preview_upgrade(
     stale = await find_stale_steps(source, view, compiled, keep)
     warnings = [stale_warning(change, view.run_id, flags) for change in stale.kept]
     return [*describe_upgrade(view, compiled.plan, keep, stale.reasons), *warnings]
+
+
+async def check_upgrade(engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...]) -> None:
+    """Raise the error that the checks of an upgrade would, without changing the run."""
+    try:
+        await engine.submit(Upgrade(run_id, plan, base, keep, "", DRY_RUN))
+    except RunConflict as error:
+        if error.message != DRY_RUN_PASSED:
+            raise
 
 
 async def upgrade_run(

@@ -93,11 +93,14 @@ class PythonEnvironments(Stage):
         self._worker, self._own, self._is_server = worker, own, worker is None
         self._routes: dict[object, _Route] = {}  # by run number, or by the directory of shared code
         self._selecting: dict[object, tuple[trio.Event, list[_Route]]] = {}  # equal selections in progress are shared
+        self._own_code: bytes | None = None  # the pinned code of this process's Python steps, once it has run one
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
 
     def prepare(self, attempt: Attempt) -> Wait | None:
         assignment, caller = attempt.assignment, attempt.caller
         run = self._host.engine.state.runs.get(assignment.key[0])
+        if assignment.trial_base is not None:
+            run = replace(self._host.values.run(assignment.key[0]), base=assignment.trial_base)
         if isinstance(attempt.awaited, _Route):
             route, attempt.awaited = attempt.awaited, None
         elif run is None or not isinstance(assignment.node.action, (PythonAction, RunAction, ExecAction)):
@@ -279,16 +282,26 @@ class PythonEnvironments(Stage):
     ) -> None:
         """Start an attempt in this process if that has the right environment, and otherwise in a host."""
         namespace, workspace = namespace_of(assignment.run_id), assignment.workspace
+        is_python = isinstance(assignment.node.action, PythonAction)
         if environment is None and self._worker is not None:
             if workspace.is_read_only:
                 environment = self._own or self._default_environment(namespace)
-            elif workspace.bundle and isinstance(assignment.node.action, PythonAction):
+            elif workspace.bundle and is_python:
                 environment = self._own  # only a host can give a bundle its own working directory and modules
+            elif is_python and not self._claim_own_worker(workspace.code):
+                environment = self._own or self._default_environment(namespace)
             if environment is None:
                 self._worker.start(assignment, settle)
                 return
         code = str(assignment.base) if workspace.is_read_only else "" if environment is None else route.flow
+        code += os.fsdecode(workspace.code) if is_python else ""
         self._hosts.start(assignment, settle, HostKey(sharing_of(assignment), namespace, environment, code))
+
+    def _claim_own_worker(self, code: bytes) -> bool:
+        """Return whether this process may import some pinned code, or none. It keeps the first that it is given."""
+        if self._own_code is None:
+            self._own_code = code
+        return self._own_code == code
 
 
 async def _wait_for_selection(route: _Route, selected: trio.Event, assignment: Assignment) -> Outcome | None:

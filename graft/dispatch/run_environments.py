@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 from msgspec.structs import replace
 
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
@@ -39,7 +39,8 @@ from graft.plan.actions import PythonAction
 from graft.plan.deployment import scheduled_run_id
 from graft.service.anomalies import unassessed_runs
 from graft.statuses import FINAL, INTERRUPTED
-from graft.worker import HostedWorker, Outcome
+from graft.usercode.environments.flow_base import base_directory
+from graft.worker import Assignment, HostedWorker, Outcome
 from graft.worker.hosts.caller import CallerEnvironment
 
 SWEEP_SECONDS: Final = 1.0
@@ -53,6 +54,15 @@ CONTINUING: Final = REOPENING | {"resume", "unpause", "cancel"}
 class _Binding:
     environment: CallerEnvironment
     created_at: float = Factory(trio.current_time)
+
+
+def _moved_to(assignment: Assignment, directory: bytes) -> Assignment:
+    """Resolve a step's relative paths, except those of its secrets, against the directory of the run's Python steps."""
+    secrets = {
+        name: evolve(secret, ref=str(assignment.base / secret.ref)) if secret.source == "file" else secret
+        for name, secret in assignment.secrets.items()
+    }
+    return replace(assignment, base=Path(os.fsdecode(directory)), secrets=secrets)
 
 
 class RunEnvironments(Stage, MemberObserver):
@@ -259,11 +269,36 @@ class RunEnvironments(Stage, MemberObserver):
                 return Wait(partial(self._reject_orphan, attempt), inf)
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
-        if environment is None and isinstance(assignment.node.action, PythonAction) and assignment.workspace.is_shared:
-            moved = self._fingerprints.load(root)
-            attempt.directory = moved.directory if moved is not None and os.path.isdir(moved.directory) else b""
         attempt.caller = None if environment is self.own else environment
+        if not assignment.workspace.is_shared:
+            return None
+        if isinstance(assignment.node.action, PythonAction):
+            attempt.directory = b"" if binding else self._recorded_directory(assignment, environment)
+        elif self._is_call(assignment):
+            directory = binding.environment.directory if binding else self._recorded_directory(assignment, environment)
+            attempt.assignment = _moved_to(assignment, directory) if os.path.isdir(directory) else assignment
         return None
+
+    def _recorded_directory(self, assignment: Assignment, environment: CallerEnvironment | None) -> bytes:
+        """Return the working directory of a run that no command is bound to, or b"" for that of its environment.
+
+        An async flow that a server has started uses its own, which is the same on every member and after a restart.
+        """
+        moved = self._fingerprints.load(assignment.run_id) if environment is None else None
+        if moved is not None and os.path.isdir(moved.directory):
+            return moved.directory
+        values = self._host.values
+        if not values.plan(assignment.key[0]).blocks[0].is_async:
+            return b""
+        return os.fsencode(base_directory(values.run(assignment.key[0]).base))
+
+    def _is_call(self, assignment: Assignment) -> bool:
+        """Return whether an async flow has called a step, or the step that it undoes or checks."""
+        values = self._host.values
+        scope = values.scope(*assignment.key[:2])
+        if assignment.is_check:
+            scope = values.scope(scope.run, scope.parent_scope)
+        return values.graph(scope).journal is not None
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:

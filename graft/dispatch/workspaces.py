@@ -74,7 +74,8 @@ class Workspaces(Stage):
             workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
             attempt.assignment = replace(assignment, base=copy / subpath, workspace=workspace)
         else:
-            workspace = Workspace(scratch, b"", paths.since_ns, modes, self._follows_reuse(assignment))
+            follows_reuse, pinned = self._follows_reuse(assignment), assignment.workspace.code
+            workspace = Workspace(scratch, b"", paths.since_ns, modes, follows_reuse, code=pinned)
             attempt.assignment = replace(assignment, workspace=workspace)
         return None
 
@@ -117,7 +118,7 @@ class Workspaces(Stage):
         finally:
             self._directories.release(assignment.key[0])
         is_current = assignment.key in self._host.engine.state.steps  # or else the run continued without this member
-        return outcome if is_current else Outcome("cancelled")
+        return outcome if is_current or assignment.trial_base is not None else Outcome("cancelled")
 
     async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool) -> None:
         async with paths.unpacking:

@@ -16,6 +16,7 @@ from attrs import evolve
 
 from graft.errors import PlanError
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.codec import plan_hash
 from graft.plan.placement import with_executor
 from graft.plan.records import Block, Node, Plan
@@ -163,6 +164,8 @@ def definition(plan: Plan, node: Node) -> tuple[Any, ...]:
 
 def _own_definition(plan: Plan, node: Node) -> tuple[Any, ...]:
     """Return a node's `definition` without its nested nodes."""
+    if is_function(node):  # it replays its history, whatever its code
+        return (FUNCTION_NAME,)
     action: Any = node.action
     opened = action.opens()
     block_fields = None

@@ -18,7 +18,7 @@ from attrs import Factory, define, evolve
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.json_records import walk_steps
-from graft.api.operations import Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
+from graft.api.operations import SAME_PLAN, Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
@@ -36,6 +36,7 @@ from graft.app.working_directory import directory_warnings
 from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
+from graft.plan.calls import is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
 from graft.plan.spilled import is_spilled
@@ -242,7 +243,7 @@ class Session:
         compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
         prepare = partial(prepare_base, self._service, compiled, self._location, notices.append, no_bundle=False)
         base = await (self._lookups.get(id(program), prepare) if self._location.is_remote else prepare())
-        for text in notices if len(notices) > 1 else ():  # files were skipped
+        for text in notices if len(notices) > 1 or not self._location.is_remote else ():  # not just what was sent
             await reply("notice", text)
         return base
 
@@ -277,7 +278,9 @@ class Session:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
-        if program is None or not _changed_tasks(view, program):
+        if program is not None and is_async(view.plan.root):
+            await self._retry_async(reply, view, path, program)
+        elif program is None or not _changed_tasks(view, program):
             await self.submit(reply, Retry(run_id, path))
         else:
             steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
@@ -289,6 +292,20 @@ class Session:
             base = str(await self._prepare_base(reply, program))
             await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
         self._track(run_id)
+
+    async def _retry_async(self, reply: Reply, view: RunView, path: str | None, program: Program) -> None:
+        """Retry an async flow with its current code. An upgrade cannot also rerun a step."""
+        if path:
+            await reply("notice", f"run {view.run_id} keeps its code: only a retry without `step` upgrades it")
+        elif view.status != "succeeded":
+            program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
+            base = str(await self._prepare_base(reply, program))
+            try:
+                return await self.submit(reply, Upgrade(view.run_id, program.plan, base))
+            except RunConflict as error:
+                if not error.message.endswith(SAME_PLAN):
+                    raise
+        return await self.submit(reply, Retry(view.run_id, path))
 
     async def recover(self, reply: Reply, name: str) -> list[str]:
         """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""

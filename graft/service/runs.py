@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import absolute_base
+from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Start, new_run_id
@@ -48,6 +49,7 @@ from graft.engine.steps import RESTART
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
+from graft.plan.calls import is_async
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
@@ -67,7 +69,13 @@ from graft.service.queries.waits import WaitInspector
 from graft.service.receipts import Receipts
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
-from graft.service.upgrades import check_approvals, check_reused_results, plan_upgrade
+from graft.service.upgrades import (
+    check_approvals,
+    check_async_approvals,
+    check_replay,
+    check_reused_results,
+    plan_upgrade,
+)
 from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
@@ -356,13 +364,20 @@ class Runs(RunReader):
     ) -> None:
         """Migrate a run to `plan`, and wait until the steps that must restart have stopped.
 
-        Raises Denied if `plan` weakens an approval that the caller may not answer.
+        Raises Denied if `plan` weakens an approval that the caller may not answer, and RunConflict if it cannot replay
+        the history of an async flow. For `data`, see `Upgrade`.
         """
-        run = self._run(run_id)
+        run, is_dry_run = self._run(run_id), data == DRY_RUN
+        data = None if is_dry_run else data
         new_plan, command = plan_upgrade(self._values, run, plan, base, keep, format_attribution(by, reason), data)
         check_approvals(self.run_view(run_id, brief=True), plan, by, roles)
         rerun = [names_of(new_plan.root)[number] for block, number in (*command.rerun, *command.inside) if block == 0]
         await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], rerun)
+        if any(map(is_async, self._values.plan(run.no).plan.blocks)):
+            check_async_approvals(self._values, self._view.scopes_of(run.no), by, roles)
+            await check_replay(self._host, run, new_plan, command)
+        if is_dry_run:
+            raise RunConflict(DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)
         while True:
             command = replace(command, undo_inputs=self._undo_inputs(run), **self._host.stamp())

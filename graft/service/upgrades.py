@@ -5,6 +5,9 @@ each group or sub-flow around it. Every gate has to stay, open under the same co
 The check compares plans and ignores how far the run is, because a retry can bring it back to any gate.
 
 This protects one run. It is not a sandbox: an author can still start another flow, or change what a step's code does.
+
+The approvals of an async flow are in its code, where no comparison finds them. So only an operator may upgrade one, and
+only if they may answer every restricted approval that the run has met so far.
 """
 
 from __future__ import annotations
@@ -17,16 +20,18 @@ from typing import Any, Final
 import msgspec
 import trio
 
+from graft.api.operations import SAME_PLAN
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView
 from graft.api.undone_results import ReuseCheck
 from graft.api.validation import validate_values
 from graft.engine.commands import UpgradeRun
+from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import may_answer
 from graft.engine.driver.state.secret_params import decrypt
 from graft.engine.driver.state.values import Values
 from graft.engine.graph import BlockGraph
-from graft.engine.records import Run
+from graft.engine.records import Run, Scope
 from graft.errors import Denied, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, plan_hash
@@ -63,7 +68,7 @@ def plan_upgrade(
     rerun, inside = nodes_to_rerun(changes)
     hint = f"use `graft retry {run.id}` to run steps again"
     if plan == old and (not base or is_same_base(base, run.base)) and not rerun:
-        raise RunConflict(f"run {run.id} already uses this plan", hint=hint)
+        raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint)
     if run.status == "succeeded" and not (rerun or inside):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
     description = f"upgraded {attribution}, from plan {short_hash(old)} to {short_hash(plan)}"
@@ -87,6 +92,35 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
         if is_spilled(retained.get(param.name)) and not param.secret and migrated[param.name] == forms[param.name]:
             migrated[param.name] = retained[param.name]
     return values.encrypt_params(run.id, new.root, migrated)
+
+
+def check_async_approvals(values: Values, scopes: Iterable[Scope], caller: str, roles: frozenset[str] | None) -> None:
+    """Raise Denied unless `caller` may change the code of the async flows among the scopes of a run."""
+    if roles is not None and "operator" not in roles:
+        message = "only an operator may upgrade a run of an async flow, because new code could skip an approval"
+        raise Denied(message, reason="role", hint="ask an operator, or start a new run")
+    journals = filter(None, (values.journal(scope) for scope in scopes if scope.history is not None))
+    for plan in (template.plan for journal in journals for template in journal.templates.values()):
+        for path, wait in _restricted(plan, plan.root, ()):
+            if not may_answer(wait, caller, roles):
+                raise Denied(
+                    f"{caller or 'the caller'} may not answer {'/'.join(path)}, and so may not change the flow's code",
+                    reason="role",
+                    hint=f"let an approver upgrade the run: {', '.join(wait.by)}",
+                )
+
+
+async def check_replay(host: Host, run: Run, plan: Plan, command: UpgradeRun) -> None:
+    """Raise RunConflict if the new code of an async flow cannot replay its history."""
+    from graft.engine.driver.trials import find_conflict
+
+    if (error := await find_conflict(host, plan, command)) is None:
+        return
+    advice = "an upgrade may change only what follows the calls that the run has made; otherwise, start a new run"
+    raise RunConflict(
+        f"run {run.id} was not upgraded: {error.node or 'flow'}: {error.title}",
+        hint="\n".join(filter(None, (error.detail, advice if error.type == "replay" else ""))) or None,
+    )
 
 
 class _Bypass(Exception):

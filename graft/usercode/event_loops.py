@@ -33,6 +33,7 @@ from typing import Any, Final
 from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
+from graft.usercode.source_tracking import pinned_source
 
 _LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST", "STORE_FAST_LOAD_FAST")
 
@@ -121,7 +122,7 @@ class ModuleSource:
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         try:
             with warnings.catch_warnings(action="ignore"):
-                self._collect(ast.parse(file.read_bytes()))
+                self._collect(ast.parse(pinned_source(str(file)) or file.read_bytes()))
         except (OSError, SyntaxError, ValueError):
             pass  # the import reports it
 

@@ -7,9 +7,10 @@ Functions that are already running keep the old one.
 from __future__ import annotations
 
 import linecache
+import os
 import sys
 import time
-from collections.abc import Container
+from collections.abc import Collection, Container
 from pathlib import Path
 from typing import Final
 
@@ -41,6 +42,13 @@ def unload_modules(directory: str, files: Container[str] = ()) -> None:
         del sys.modules[name]
     resolve.cache_clear()
     forget_copies()
+
+
+def unload_files(files: Collection[str]) -> None:
+    """Unload the modules that were loaded from `files`, and the others in their flows' directories."""
+    directories = [directory for directory, sources in loaded_sources.items() if not sources.keys().isdisjoint(files)]
+    for directory in directories or [os.devnull]:
+        unload_modules(directory, files)
 
 
 def unload_directory(directory: str) -> None:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from graft.errors import ExpressionError
 from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
+from graft.plan.calls import is_function
 from graft.plan.error_types import UNUSABLE_RESULT, matches
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
@@ -90,7 +91,8 @@ class RunningAttempt:
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self._files: StepFiles | None = None
-        self._log: StepLog | None = None
+        is_trial = assignment.is_check and is_function(assignment.node)  # see `graft.engine.driver.trials`
+        self._log: StepLog | None = NO_LOG if is_trial else None
         self._seconds_left = math.inf  # while the timeout is paused
         self._pauses = 0
         self._was_beating = False  # before a debugger paused the heartbeat timer

@@ -14,7 +14,8 @@ from graft.api.json_records import walk_steps
 from graft.app.analysis.outline import plan_path, topological_order
 from graft.app.analysis.retry_preview import undone_steps
 from graft.errors import RunConflict
-from graft.plan.migration import NodeChange, compare_plans, short_hash
+from graft.plan.calls import is_function
+from graft.plan.migration import NodeChange, compare_plans, nodes_of, short_hash
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL
 
@@ -24,11 +25,12 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.plan import Block, Node, Plan
 
-EffectKind = Literal["keep", "rerun", "new", "gone", "later"]
+EffectKind = Literal["keep", "rerun", "new", "gone", "later", "replay"]
 FAILED = "it did not succeed"
 EFFECT_LABELS: dict[EffectKind, str] = {
     "keep": "keeps",
     "rerun": "runs again",
+    "replay": "replays its history",
     "new": "new",
     "gone": "removed",
     "later": "pending",
@@ -90,6 +92,8 @@ class _UpgradePlanner:
             if change is not None and change.fate == "new":
                 effects.append(NodeEffect(path, "new"))
                 rerun[node.name] = node.name
+            elif is_function(node) and started:
+                effects.append(NodeEffect(path, "replay", "up to the failure" if self._did_fail(path) else ""))
             elif reason is not None and started:
                 effects.append(NodeEffect(path, "rerun", reason))
                 rerun[node.name] = node.name
@@ -106,7 +110,9 @@ class _UpgradePlanner:
     ) -> list[NodeEffect]:
         """Return the effect on an unchanged node, or on its children if any are affected."""
         opened, whole = node.action.opens(), [NodeEffect(path, "keep")]
-        if opened is None or change is None or not (change.is_inside or self._did_fail(path)):
+        is_live = not self._statuses[path] <= FINAL
+        replays = is_live and opened is not None and _has_function(self._plan, opened)
+        if opened is None or change is None or not (change.is_inside or replays or self._did_fail(path)):
             return whole
         inner = self.plan_block(self._plan.blocks[opened], f"{path}/")
         if any(effect.kind == "rerun" for effect in inner):
@@ -127,6 +133,13 @@ class _UpgradePlanner:
         if any(undone.startswith(f"{path}/") for undone in self._undone):
             return True
         return self._is_finished and not self._statuses.get(path, {"succeeded"}) <= {"succeeded"}
+
+
+def _has_function(plan: Plan, block: int) -> bool:
+    """Return whether a block is or contains an async flow."""
+    nodes = nodes_of(plan.blocks[block])
+    inner = (opened for node in nodes if (opened := node.action.opens()) is not None)
+    return any(map(is_function, nodes)) or any(_has_function(plan, number) for number in inner)
 
 
 def _dependencies(block: Block, node: Node) -> Iterator[str]:

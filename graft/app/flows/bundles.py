@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from graft.app.data_directory import is_served
+from graft.plan.calls import is_async
 from graft.plan.placement import external_executors
 from graft.plan.quantities import render_size
-from graft.usercode.environments.flow_base import FLOW_FILE_SINCE, with_flow_file
+from graft.usercode.environments.flow_base import FLOW_FILE_SINCE, with_code, with_flow_file
 from graft.usercode.environments.header import valid_header
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ async def prepare_base(
 ) -> Path:
     """Return the base of the flow's runs, after uploading it as a bundle if a server needs it.
 
+    Without a server, the code of an async flow is pinned instead.
+
     Raises InvalidConfig if the project cannot provide the flow's executors. A member checks its own.
     """
     from graft.api.bundles import absolute_base, reads_files
@@ -45,6 +48,8 @@ async def prepare_base(
             and await _records_flow_file(service)
         ):
             base = with_flow_file(base, file.absolute())
+        if not location.is_remote and any(map(is_async, compiled.plan.blocks)):
+            base = pin_code(compiled, base, notify)
         return Path(base)
     from graft.client import Client
 
@@ -56,6 +61,19 @@ async def prepare_base(
     for line in describe_upload(bundle):
         notify(line)
     return Path(bundle.base)
+
+
+def pin_code(compiled: Compiled, base: str, notify: Callable[[str], None]) -> str:
+    """Store the modules that a flow imports, and return a base that refers to them."""
+    from graft.app.flows.pinning import project_modules
+    from graft.usercode.pinned_code import store_code
+
+    try:
+        modules = project_modules(compiled.plan, compiled.base)
+        return with_code(base, store_code(compiled.base, modules)) if modules else base
+    except OSError as error:
+        notify(f"warning: edits will affect the run, because its code cannot be pinned: {error}")
+        return base
 
 
 def check_project_executors(compiled: Compiled, location: Location) -> None:

@@ -25,7 +25,9 @@ from graft.engine.graph import BlockGraph, PlanGraph, plan_graph
 from graft.engine.records import NONE, Run, Scope
 from graft.engine.registries.defaults import with_defaults
 from graft.errors import PlanError
+from graft.expressions import ProgramCache
 from graft.plan import Block, DeclaredSecret, ErrorRecord, Node, Plan, encode
+from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import (
     COPIES,
     MAX_ADDED_BYTES,
@@ -35,10 +37,12 @@ from graft.plan.added_nodes import (
     plan_of_next,
     read_added,
 )
-from graft.plan.calls import is_function
+from graft.plan.calls import is_async, is_function
 from graft.plan.placement import with_executor
-from graft.usercode.environments.flow_base import base_directory
+from graft.usercode.by_value.files import is_by_value, manifest_file
+from graft.usercode.environments.flow_base import base_code, base_directory
 from graft.worker.assignment import Assignment, Outcome
+from graft.worker.workspace import NO_WORKSPACE, Workspace
 
 
 def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
@@ -96,10 +100,26 @@ def _resolve_requests(
         yield *known[request.name], request
 
 
+def _function_files(plan: Plan) -> dict[str, str]:
+    """Return the module or the by-value file of each async flow in a plan, by its name."""
+    actions = {block.name: block.nodes[-1].action for block in plan.blocks if is_async(block)}
+    return {
+        name: action.target.partition(":")[0] for name, action in actions.items() if isinstance(action, PythonAction)
+    }
+
+
 @lru_cache(maxsize=256)
 def _directory(base: str, relative: str) -> Path:
     """Return a path shared by all steps of a flow, so that it is parsed and hashed only once."""
     return Path(base_directory(base), relative)
+
+
+@lru_cache(maxsize=256)
+def _workspace(base: str) -> Workspace:
+    """Return the part of a run's workspace that its base determines."""
+    if not (digest := base_code(base)):
+        return NO_WORKSPACE
+    return Workspace(code=bytes(manifest_file(Path(base_directory(base)).resolve(), digest)))
 
 
 class Assigner:
@@ -166,6 +186,7 @@ class Assigner:
             subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
             lookup = lookup_of(self._values, self._paths, effect.key, subject)
         if is_function(node):
+            node = self._upgraded(run, scope, node, self._values.plan(run.no).plan)
             lookup = ActivationLookup(self._values, self._view, effect.key, subject, page, state.meta.failovers)
         called = self._template_secrets(scope, plan, graph)
         return Assignment(
@@ -193,7 +214,45 @@ class Assigner:
             state=flow.state if is_regular else (),
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
             flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
+            workspace=_workspace(run.base),
         )
+
+    def trial(self, scope: Scope, block: Block, plan: Plan, base: str, lookup: Lookup, token: int) -> Assignment:
+        """Build an activation of `scope` as it would be with another `block`, `plan` and `base`."""
+        run, function = self._values.run(scope.run), self._values.graph(scope).body[-1]
+        return Assignment(
+            run_id=run.id,
+            key=(run.no, scope.no, NONE),  # so that it does not evict the coroutine of the step
+            token=token,
+            attempt=1,
+            path=self._paths.path(run.no, scope.no, function),
+            node=self._upgraded(run, scope, block.nodes[-1], plan),
+            lookup=lookup,
+            secrets={secret.name: secret for secret in block.secrets},
+            base=_directory(base, block.directory),
+            idempotency_key="",
+            is_check=True,
+            programs=ProgramCache(),
+            max_result_bytes=self._limits.max_bytes,
+            may_spill=self._limits.may_spill,
+            hidden=lookup.secrets(),
+            flow_caches_functions=True,
+            workspace=_workspace(base),
+            trial_base=base,
+        )
+
+    def _upgraded(self, run: Run, scope: Scope, function: Node, plan: Plan) -> Node:
+        """Return the function of an awaited sub-flow as of `plan`, if it was sent by value with an earlier one."""
+        action = function.action
+        assert isinstance(action, PythonAction)
+        if not (scope.source and is_by_value(action.target)):
+            return function
+        file, _, name = action.target.partition(":")
+        for number in range(len(run.previous_plans) + 1):
+            for flow, earlier in _function_files(self._view.plan_of(run, number).plan).items():
+                if earlier == file and (current := _function_files(plan).get(flow)):
+                    return evolve(function, action=evolve(action, target=f"{current}:{name}"))
+        return function
 
     @staticmethod
     def _template_secrets(scope: Scope, plan: PlanGraph, graph: BlockGraph) -> tuple[DeclaredSecret, ...]:

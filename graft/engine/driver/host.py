@@ -47,7 +47,7 @@ from graft.engine.driver.orders import (
 )
 from graft.engine.effects import PlansReleased
 from graft.engine.records import ANY_EXECUTOR
-from graft.errors import Rejected, too_old
+from graft.errors import Rejected, RunConflict, too_old
 from graft.ids import StepKey
 from graft.raft.driver import RaftDriver
 from graft.security.keys.file_keys import file_key
@@ -373,6 +373,17 @@ class Host:
             self._record(*self._overflow.take())
         self._execute(self.attempts.submit(everything=True))
         self._worker, self.attempts.is_serving = None, False
+
+    async def try_attempt(self, assignment: Assignment) -> Outcome:
+        """Run an attempt that the engine does not know of, and return its outcome instead of recording it."""
+        if (worker := self._worker) is None:
+            raise RunConflict(f"the member {self.member} does not run steps", hint="connect to another member")
+        sender, receiver = trio.open_memory_channel[Outcome](1)
+        worker.start(assignment, lambda _, outcome: sender.send_nowait(outcome))
+        try:
+            return await receiver.receive()
+        finally:
+            worker.cancel(assignment.key, assignment.token)
 
     def start_held(self) -> None:
         """Start the attempts that waited for a lease."""

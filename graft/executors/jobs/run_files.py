@@ -45,6 +45,7 @@ from graft.usercode.by_value.files import targets_in, task_file
 from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
 from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.usercode.environments.uv_settings import redact_credentials
+from graft.usercode.pinned_code import stored_files
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
 
@@ -189,6 +190,8 @@ class RunFiles:
         if self._bundle:
             return []
         files = [task_file(target, self._base) for target in targets_in(encode(self._origin.plan).decode())]
+        if code := self._workspace.code:
+            files += stored_files(Path(os.fsdecode(code)))
         if (project := self.declaration) and project.has_lock:
             files += (Path(project.directory, name) for name in (declarations.LOCK_FILE, declarations.PROJECT_FILE))
         return list(map(str, files))

@@ -247,7 +247,8 @@ class Session:
         except StoreCorrupt:  # the worker reports the missing blob
             values = relocate(start.values, moves)
         scratch, bundle = root + start.workspace.scratch, start.workspace.bundle and root + start.workspace.bundle
-        workspace = replace(start.workspace, scratch=scratch, bundle=bundle, since_ns=mirror.since_ns)
+        code = start.workspace.code and root + start.workspace.code
+        workspace = replace(start.workspace, scratch=scratch, bundle=bundle, since_ns=mirror.since_ns, code=code)
         return replace(
             request,
             start=replace(start, values=values, base=Path(f"{mirror.root}{files.base}"), workspace=workspace),

@@ -48,6 +48,11 @@ def task_file(target: str, base: Path) -> Path:
     return base / DIRECTORY / target.partition(":")[0]
 
 
+def manifest_file(base: Path, digest: str) -> Path:
+    """Return the manifest of a version of pinned code (`graft.usercode.pinned_code`)."""
+    return base / DIRECTORY / f"code_{digest}"
+
+
 def read_header(target: str, base: Path) -> Header | None:
     """Return the header of a task, or None if its file is missing or damaged."""
     try:
@@ -70,18 +75,23 @@ def read_pickle(target: str, base: Path) -> tuple[Header, bytes]:
 
 def write_task(target: str, base: Path, header: Header, data: bytes) -> None:
     """Store a task durably. Only its owner can read it, since variables may hold credentials. Raises OSError."""
+    write_file(task_file(target, base), msgspec.json.encode(header) + b"\n" + data, 0o600)
+
+
+def write_file(path: Path, content: bytes, mode: int) -> None:
+    """Write a file in `DIRECTORY` atomically and durably, unless it has this content. Raises OSError."""
     from tempfile import mkstemp
 
-    path, content = task_file(target, base), msgspec.json.encode(header) + b"\n" + data
     if path.is_file() and path.read_bytes() == content:
         return
     if not (ignore := path.with_name(".gitignore")).exists():
         path.parent.mkdir(exist_ok=True)
         ignore.write_text("*\n")
-        sync_directory(base)
+        sync_directory(path.parents[1])
     descriptor, temporary = mkstemp(dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
+            os.fchmod(descriptor, mode)
             file.write(content)
             file.flush()
             sync_file(descriptor)

@@ -47,6 +47,8 @@ def load_task(target: str, base: Path) -> tuple[Any, list[type]]:
     registered.update(last["codecs"])
     sent_with.update(dict.fromkeys(last["classes"], target))
     callables = last.get("callables", {})
+    if callables and name not in callables:
+        raise Unloadable(f"the flow no longer uses `{name}`, which the run has called", "keep it until that call ends")
     prefix = target.partition(":")[0]
     sent_as.update({getattr(value, "function", value): f"{prefix}:{key}" for key, value in callables.items()})
     return callables.get(name, task), last["classes"]

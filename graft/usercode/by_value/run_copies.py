@@ -26,6 +26,12 @@ class TaskCopy(NamedTuple):
 
 _copies: Final[dict[tuple[str, Path, str], TaskCopy]] = {}  # least recently used first
 _lock: Final = threading.RLock()
+_unloads = 0
+
+
+def unload_count() -> int:
+    """Return how often copies or modules were dropped. Whatever is loaded again afterwards has new classes."""
+    return _unloads
 
 
 def copy_for_run(target: str, base: Path, run_id: str) -> TaskCopy:
@@ -42,6 +48,8 @@ def copy_for_run(target: str, base: Path, run_id: str) -> TaskCopy:
 
 
 def _evict(keys: list[tuple[str, Path, str]]) -> None:
+    global _unloads
+    _unloads += 1
     for key in keys:
         del _copies[key]
     free_dropped_code()
@@ -58,7 +66,9 @@ def free_dropped_code() -> None:
 
 def forget_copies() -> None:
     """Drop all copies, because they may refer to modules that were unloaded."""
+    global _unloads
     with _lock:
+        _unloads += 1
         if sum(copy.size for copy in _copies.values()) > MAX_BYTES // MAX_COPIES:
             _evict(list(_copies))
         _copies.clear()

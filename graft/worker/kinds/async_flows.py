@@ -29,6 +29,7 @@ from graft.ids import StepKey
 from graft.plan.actions import PythonAction
 from graft.plan.calls import JOURNAL, JournalPage, encode_activation
 from graft.plan.spilled import INLINE_BYTES, spill_fields
+from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.values import CodecError, Decoder
 from graft.worker.assignment import Outcome
@@ -69,6 +70,7 @@ class FlowHost:
         self.attempt: RunningAttempt | None = attempt
         self.lock = threading.Lock()  # held while the coroutine runs
         self.thread_id = 0
+        self.unloads = unload_count()  # after another, the coroutine's classes are not those that are decoded
         self._function, self._flow = function, flow
         self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
         self.step.is_called = True
@@ -171,7 +173,7 @@ class FlowHosts:
 
     def take(self, key: tuple[str, StepKey], page: JournalPage) -> FlowHost | None:
         host = self._hosts.pop(key, None)
-        if host is not None and not host.execution.can_continue(page):
+        if host is not None and not (host.execution.can_continue(page) and host.unloads == unload_count()):
             self.discard(host)
             return None
         return host

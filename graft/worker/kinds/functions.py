@@ -57,7 +57,7 @@ THREAD_ABANDONED = "the step was stopped, but its thread cannot be interrupted a
 
 
 def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
-    """Import the current version of the target. Raises StepFailure."""
+    """Import the pinned or else the current version of the target. Raises StepFailure."""
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
         attempt.python_step = PythonStep(attempt, resources.supervisor)
@@ -66,7 +66,8 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log
         resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
         start_observing(attempt.python_step, attempt.assignment)
-    is_edited = (_is_first_in_run(attempt) or attempt.assignment.recall) and unload_if_changed(attempt.assignment.base)
+    may_reload = not attempt.assignment.workspace.code and (_is_first_in_run(attempt) or attempt.assignment.recall)
+    is_edited = may_reload and unload_if_changed(attempt.assignment.base)
     if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
         forget_modules(attempt.python_step)
         process_state.forget_imports()

@@ -16,6 +16,7 @@ from graft.app.flows.loading import compile_flow, is_deployed_name
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.recovery import (
+    check_upgrade,
     find_stale_steps,
     preview_resolution,
     preview_retry,
@@ -32,6 +33,7 @@ from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
 from graft.errors import UsageError
+from graft.plan.calls import is_async
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
@@ -276,13 +278,14 @@ def upgrade(
     """Move RUN to a changed flow and wait for it to finish.
 
     Unchanged steps keep their results or keep running. Changed steps that have started are rerun, along with their
-    dependents. The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
+    dependents. An async flow first replays its history with the new code, which may change only what follows.
+    The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
     """
     is_deployed = is_deployed_name(target)
     compiled = _load_target(location, target, allow_outside=allow_outside, no_bundle=no_bundle)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
-        if plan_only:
+        if plan_only and not any(map(is_async, compiled.plan.blocks)):  # a replay needs a worker
             for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
                 note(line)
             return exit_codes.SUCCEEDED
@@ -307,6 +310,10 @@ def upgrade(
                 if not is_deployed:
                     base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
                 plan = await plan_for_cluster(engine, compiled.plan, warn)
+                if plan_only:
+                    await check_upgrade(engine, run_id, plan, base, keep)
+                    note("the new code matches the run's history")
+                    return exit_codes.SUCCEEDED
                 for change in await upgrade_run(engine, run_id, plan, base, keep, stale, reason):
                     note(stale_warning(change, run_id, location.flags))
                 moved.append(run_id)
