@@ -176,7 +176,7 @@ def test_examples_survive_the_loss_of_the_leader_of_three_members(project):
     project.wait_for("charge ada/5")
     project.graft("cancel", "subscription")
     for name in FILES:
-        project.check(name, "" if name == "subscription" else project.graft("resume", name))
+        project.check(name, "" if name == "subscription" else project.graft(*project.run_arguments(name)))
 
 
 def test_checkout_refunds_and_then_releases_if_shipping_fails(project):

@@ -371,7 +371,9 @@ class _Writer:
             self.places[at] = WrittenLocation(where.file, position, WHOLE)
             text = f"`{called}` is called once, at compile time, so every run gets the same value"
             hint = "call it in a `@task`, or make it a param"
-            if function.is_async:
+            if function.is_async and called.endswith("sleep"):
+                text, hint = f"`{called}` blocks again on every replay", 'use `await graft.sleep("5s")`'
+            elif function.is_async:
                 text = f"`{called}` returns another value when the flow is replayed"
                 hint = "use `graft.now()`, `graft.random()` or `graft.uuid4()`, or call it in a `@task`"
             self.problems.append(WrittenProblem("GR606", text, at, hint, severity="warning"))

@@ -10,6 +10,7 @@ from graft import flow, shell
 async def waits(id: str):
     if await shell("true") is None:
         await shell("date", env={"NOW": time.time()})
+    time.sleep(1)
 
 
 async def helper():
