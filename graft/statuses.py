@@ -83,6 +83,7 @@ PAUSES: Final[dict[Pause, str]] = {
 SLEEPING: Final = "sleeping"
 DEADLINE: Final = "until its block ends or times out"  # of a deadline's timer in an async flow
 SLEPT: Final = "slept"
+EXPIRED: Final = "expired"
 BETWEEN_ITERATIONS: Final = "between two rounds"
 UNPLACEABLE: Final = "unplaceable: "  # followed by the missing resource
 HOSTS_FAIL: Final = "worker hosts cannot start on "  # followed by the member and the cause

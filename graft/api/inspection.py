@@ -19,6 +19,7 @@ KINDS: Final = (SLOW_STEP, RESULT_SIZE, ITEM_COUNT, FAILURE_RATE)
 R = TypeVar("R")
 
 MAX_STEPS: Final = 2000  # an outline opens no further scopes beyond this
+MAX_CALLS: Final = 500  # the latest of each async flow in an outline, which also has the unfinished ones
 MAX_PAGE: Final = 1000  # items, events or lines
 MAX_LOG_FILES: Final = 200  # merged into one page; its cursor has an offset for each
 MAX_LOG_CHARACTERS: Final = 512 << 10  # a page ends with the line that reaches this
@@ -193,8 +194,27 @@ class AssessmentQuery(Inspection[RunAssessment]):
     run_id: str
 
 
+@frozen
+class RetryEffect:
+    """The paths of the steps that a retry discards, and of those whose scope it reopens. The others are kept."""
+
+    rerun: tuple[str, ...]
+    reopened: tuple[str, ...]
+
+
+@frozen
+class RetryQuery(Inspection[RetryEffect]):
+    """A query for the effect of retrying a finished run, optionally from the step `path`."""
+
+    name = "retry"
+    result = RetryEffect
+
+    run_id: str
+    path: str = ""
+
+
 INSPECTIONS: Final[Mapping[str, type]] = {
-    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery, AssessmentQuery)
+    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery, AssessmentQuery, RetryQuery)
 }
 
 
@@ -285,6 +305,6 @@ def take_page(lines: Iterable[LocatedLine], limit: int) -> tuple[tuple[LocatedLi
 RECORDS: Final[tuple[type, ...]] = (
     *INSPECTIONS.values(),
     *(RunOutline, ItemCounts, ItemSlice, EventSlice),
-    *(RunAssessment, Anomaly),
+    *(RunAssessment, Anomaly, RetryEffect),
     *(LogQuery, LogPosition, LogSlice, LocatedLine),
 )

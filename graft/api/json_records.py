@@ -39,8 +39,9 @@ NULL_IF_EMPTY: Final = frozenset(
 )
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects
-    | {"hinted_outputs", "is_log_empty"}
+    | {"hinted_outputs", "is_log_empty", "templates"}
     | {"children", "has_out", "left_out"}  # step fields
+    | {"template", "is_cleanup"}  # call fields
     | {"unknown"}  # member field, reported as a null `live`
 )
 HIDDEN: Final = "***"
@@ -134,6 +135,7 @@ def step_record(
 ) -> dict[str, Any]:
     progress = None if heartbeat is None else {"text": heartbeat.text, "at": iso(heartbeat.at)}
     values = _fields(step, stale=stale, took_ms=_duration_ms(step, view), progress=progress)
+    values["call"] = step.call and _fields(step.call)
     return {"type": "step", "run": view.run_id} | values
 
 

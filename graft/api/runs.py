@@ -9,7 +9,7 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
-from graft.statuses import FINAL, INTERRUPTED
+from graft.statuses import AWAITING, FINAL, INTERRUPTED
 
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused or interrupted. An ongoing interval ends with 0."""
@@ -22,6 +22,9 @@ END_CURSOR: Final = 1 << 62
 
 WIDE_MAP: Final = 100
 """The number of items above which brief views only count a map's successful items."""
+
+SHORT_DEADLINE_MS: Final = 60_000
+"""An async flow with a deadline up to this long counts as running. A longer one only limits its wait for a user."""
 
 BLOCKING_KINDS: Final = ("doubt", "parked")
 """The kinds of inbox items that are failures, and not part of the flow."""
@@ -53,6 +56,35 @@ def condition(status: str, paused: str, waiting: str | None) -> str:
 
 
 @frozen
+class CallView:
+    """The call of an async flow that created a step.
+
+    Attributes:
+        template: The key of its plan in `RunView.templates`.
+        line: The source location, as `file:number`.
+        nurseries: The enclosing nurseries and task groups, outermost first, as `file:number#occurrence`.
+        after: The paths of the calls that its branch last waited for.
+        arguments: An abbreviation of its arguments.
+        is_cleanup: True if the flow made it after the failure or the cancellation that ended the flow.
+    """
+
+    template: int
+    line: str
+    nurseries: tuple[str, ...] = ()
+    after: tuple[str, ...] = ()
+    arguments: str = ""
+    is_cleanup: bool = False
+
+
+@frozen
+class Template:
+    """The plan that equal calls share. Its root has one node, and its other blocks belong to a called flow."""
+
+    key: int
+    plan: Plan
+
+
+@frozen
 class StepView:
     """A step, or a node that has not started yet (with the status `pending`).
 
@@ -64,9 +96,10 @@ class StepView:
         due_at: When its timer fires.
         item: For a map item, a short label.
         rounds: For a loop, the number of finished iterations.
-        left_out: In a brief view, the number of successful items omitted from `children`.
+        left_out: In a brief view, the number of successful items or calls omitted from `children`.
         cost: The cost of its own finished attempts.
         placement: Why its latest attempt got its member, or "" if no region, price or placement rule was involved.
+        call: For a step that an async flow called, the call.
     """
 
     path: str
@@ -89,6 +122,12 @@ class StepView:
     left_out: int = 0
     cost: float = 0.0
     placement: str = ""
+    call: CallView | None = None
+
+    @property
+    def is_suspended(self) -> bool:
+        """True if the step is the function of an async flow, and waits for its calls instead of a user."""
+        return self.status == "waiting" and self.reason.startswith(AWAITING)
 
 
 @frozen
@@ -157,6 +196,8 @@ class RunView(RunSummary):
         hinted_outputs: The outputs with their type hints, if they have any. Earlier clients cannot decode those.
         unread_signals: Once it has finished, the name of each accepted signal that no step received, oldest first.
         is_log_empty: True if the run has finished and is known to have no log lines, which saves reading them.
+        templates: The plans of the calls among its steps.
+        left_out: In a brief view, the number of successful calls omitted from `steps`.
     """
 
     params: dict[str, Any]
@@ -174,6 +215,8 @@ class RunView(RunSummary):
     hinted_outputs: Any = None
     unread_signals: tuple[str, ...] = ()
     is_log_empty: bool = field(default=False, eq=False)
+    templates: tuple[Template, ...] = ()
+    left_out: int = 0
 
     @property
     def signal_warning(self) -> str:

@@ -34,6 +34,7 @@ from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
     ArtifactView,
+    CallView,
     EventView,
     Idle,
     InboxItem,
@@ -44,6 +45,7 @@ from graft.api.runs import (
     StepProgress,
     StepResult,
     StepView,
+    Template,
 )
 from graft.plan import ErrorRecord, Plan, decode
 from graft.plan.codec import encode_for_client
@@ -74,6 +76,7 @@ RECORDS: Final[tuple[type, ...]] = (
     CachedView,
     AuditPage,
     QuotaView,
+    *(CallView, Template),
 )
 
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED, Resolve, Resume, Retry, Upgrade
-from graft.app.analysis.outline import plan_path, run_nodes
-from graft.app.analysis.retry_preview import describe_retry, parked_steps
+from graft.app.analysis.outline import block_of, node_at, plan_path, run_nodes
+from graft.app.analysis.retry_preview import describe_retry, parked_steps, read_retry_effect
 from graft.app.analysis.upgrade_preview import describe_upgrade
 from graft.app.data_directory import find_step
 from graft.app.runs import find_target, resolve_run_id
@@ -41,7 +41,8 @@ async def preview_retry(source: RunReader, run: str, from_node: str | None) -> l
 
     view = await source.get(await resolve_run_id(source, run))
     path = None if from_node is None else await _resolve_step_path(source, view.run_id, from_node)
-    return describe_retry(view, path) + await describe_python_changes(source, view)
+    effect = await read_retry_effect(source, view, path)
+    return describe_retry(view, path, effect) + await describe_python_changes(source, view)
 
 
 async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
@@ -83,7 +84,7 @@ def _check_answer(view: RunView, path: str, had_effect: bool, result: str | None
     from graft.engine.uncertainty import NOT_UNCERTAIN
     from graft.service.resolution import validate_resolution
 
-    validate_resolution(run_nodes(view)[plan_path(path)], _answer(had_effect), result or "")
+    validate_resolution(node_at(run_nodes(view), path), _answer(had_effect), result or "")
     step = next(scope for scope in walk_steps(view.steps) if scope.path == path)
     if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
         raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
@@ -93,20 +94,16 @@ def _check_missing_result(view: RunView, path: str) -> str:
     """Return a warning if a step's result would wrongly be null, or "". Raises UsageError if another node reads it."""
     if undone_path(path) is not None:
         return ""
-    *around, name = plan_path(path).split("/")
-    block = view.plan.root
-    for scope in around:
-        opened = next(node.action.opens() for node in (*block.nodes, *block.finals) if node.name == scope)
-        if opened is None:
-            return ""
-        block = view.plan.blocks[opened]
+    block, name = block_of(view, path), plan_path(path).rpartition("/")[2]
+    if block is None:
+        return ""
     if names := readers(block, name):
         raise UsageError(
             f"{join_names(names)} read{'s' * (len(names) == 1)} the result of {path}, so a result is required",
             hint="--result JSON; `--result null` if it had none",
         )
     has_result = any(step.path == path and step.has_out for step in walk_steps(view.steps))  # from before a retry
-    if has_result or not (expected := expected_result(block, run_nodes(view)[plan_path(path)])):
+    if has_result or not (expected := expected_result(block, node_at(run_nodes(view), path))):
         return ""
     problem = "it may have returned a value" if expected == "any" else f"it returns {expected}"
     return f"warning: {path} gets the result null, but {problem}; give the result with `--result JSON` (or `null`)"

@@ -15,7 +15,7 @@ import trio
 
 from graft import formatting
 from graft.api.operations import Approve, Reject
-from graft.app.analysis.outline import plan_path, run_nodes
+from graft.app.analysis.outline import node_at, run_nodes
 from graft.app.interrupts import Interrupts
 from graft.cli.render.terminal import Paint, is_terminal, note
 from graft.engine.driver.state.reasons import display_reason
@@ -53,7 +53,7 @@ async def prompt_for_approvals(engine: Service, view: RunView, after: int, inter
 
 class _Prompt:
     def __init__(self, engine: Service, view: RunView, item: InboxItem) -> None:
-        action = run_nodes(view)[plan_path(item.path)].action
+        action = node_at(run_nodes(view), item.path).action
         assert isinstance(action, WaitAction), f"{item.path} is not an approval"
         self._engine, self._item, self._fields = engine, item, action.fields
         self._is_withdrawn = False

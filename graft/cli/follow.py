@@ -49,6 +49,7 @@ OUTAGE_POLL_SHARE = 0.02  # of the CPU time, at most, since reading a large run 
 LOG_BATCH_SIZE = 200  # log lines per write above the live tree
 DEFAULT = Verbosity()
 IDLE_SECONDS = 0.1  # inactivity after which the run counts as blocked
+RECHECK_SECONDS = 2.0  # until a run that only seemed blocked is read again
 
 
 class Screen(Protocol):
@@ -367,15 +368,18 @@ class _Follower:
 
     async def _refresh(self) -> None:
         idle_since: float | None = None
+        is_active = False  # confirmed since the last event
         while True:
             self._show(lambda screen: screen.draw())
             await trio.sleep(FRAME_SECONDS)
             if self._changed or not self._seems_blocked():
-                self._changed, idle_since = False, None
+                self._changed, idle_since, is_active = False, None, False
             elif idle_since is None:
                 idle_since = trio.current_time()
-            elif trio.current_time() - idle_since >= IDLE_SECONDS and await self._is_blocked():
-                self._done.cancel()
+            elif trio.current_time() - idle_since >= (RECHECK_SECONDS if is_active else IDLE_SECONDS):
+                if await self._is_blocked():
+                    self._done.cancel()
+                idle_since, is_active = trio.current_time(), True
 
     def _report_paused(self) -> None:
         """Show or clear the notice for a paused run."""
@@ -400,7 +404,7 @@ class _Follower:
         while not self._cancel_requested.is_set():
             await trio.sleep(QUEUED_SECONDS)
             counts = self._board.counts
-            is_stuck = counts["queued"] and not counts["running"] and not self._board.paused
+            is_stuck = counts["queued"] and counts["running"] == self._board.functions and not self._board.paused
             reason = await self._queue_reason() if is_stuck or self._board.root.status == "queued" else ""
             if reason != reported and not self._cancel_requested.is_set():
                 reported, spans = reason, [(reason, "yellow")] if reason else []
@@ -436,7 +440,7 @@ class _Follower:
 
     def _seems_blocked(self) -> bool:
         board = self._board
-        return board.root.status not in FINAL and board.is_idle(timers_count=self._wait)
+        return board.root.status not in FINAL and board.is_idle(timers_count=self._wait, functions_count=False)
 
     async def _is_blocked(self) -> bool:
         """Confirm against the current state that the run is blocked, since events may lag."""

@@ -248,7 +248,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     if step.status in FINAL:
         return
     if not call.template:
-        steps.start_timer(s, step, call.sleep_ms, DEADLINE if call.is_deadline and call.name != "sleep" else SLEEPING)
+        steps.start_timer(s, step, call.sleep_ms, DEADLINE if call.is_timeout else SLEEPING)
     elif s.node_of(step).effect == "once" and any(_had_effect(s, scope, other) for other in namesakes):
         s.move(step, "join")  # its check would look for another idempotency key, so only a user can decide
         s.move(step, "doubt", EARLIER_GENERATION)

@@ -110,7 +110,7 @@ from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
 from graft.errors import PlanError
 from graft.ids import StepKey
 from graft.plan import Concurrency, decode, plan_hash
-from graft.statuses import FINAL, INTERNAL, SLEPT, TOTAL_TIMEOUT
+from graft.statuses import DEADLINE, EXPIRED, FINAL, INTERNAL, SLEPT, TOTAL_TIMEOUT
 
 MAX_KNOWN_IDS: Final = 4096
 OTHER_GENERATION: Final = "the run has another generation"
@@ -289,7 +289,7 @@ class Engine:
             if step.wake == when and step.awaits_answer:
                 answers.time_out(s, step)
             elif step.wake == when and step.status == "waiting":
-                steps.finish(s, step, "succeeded", SLEPT)
+                steps.finish(s, step, "succeeded", EXPIRED if step.reason == DEADLINE else SLEPT)
         elif step.deadline == when and step.status not in FINAL:
             s.edit(step)
             step.deadline = 0

@@ -30,6 +30,7 @@ WARNING_CALLS: Final = 10_000
 MAX_DEPTH: Final = 100  # of flows that await each other
 MAX_BATCH: Final = 1000  # new calls in an activation, and entries in a page
 MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends with the one that exceeds it
+MAX_CAUSES: Final = 20  # failed calls in the error of a function
 MAX_TEXT: Final = 200  # characters of a name or a source location
 
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
@@ -71,6 +72,11 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sleep_ms: Number = 0  # of a timer
     is_deadline: bool = False  # a timer of the event loop, whose cancellation needs no confirmation
     summary: Text = ""  # its arguments, for messages
+
+    @property
+    def is_timeout(self) -> bool:
+        """True for a timer of the event loop other than `asyncio.sleep`, such as that of a cancel scope."""
+        return self.is_deadline and self.name != "sleep"
 
 
 class NewCall(msgspec.Struct, frozen=True, array_like=True):

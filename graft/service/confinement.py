@@ -32,8 +32,9 @@ QUALIFIED_FIELDS: Final = {
     "ResourceView": ("name", "holders"),
     "RunOutline": ("view",),
     "RunSummary": _RUN,
-    "RunView": (*_RUN, "plan", "hooks", "added"),
+    "RunView": (*_RUN, "plan", "hooks", "added", "templates"),
     "ScheduleView": ("name", "flow", "past"),
+    "Template": ("plan",),
     "TriggerView": ("firings",),
 }
 """The fields of each response record that hold stored names. Classes are listed by name to avoid importing them."""

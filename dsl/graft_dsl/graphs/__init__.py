@@ -8,7 +8,7 @@ from graft.plan import Plan
 from graft_dsl.graphs.dot import draw_dot
 from graft_dsl.graphs.json_format import draw_json
 from graft_dsl.graphs.mermaid import draw_mermaid
-from graft_dsl.graphs.model import Graph, graph_of
+from graft_dsl.graphs.model import Called, Graph, graph_of
 from graft_dsl.graphs.svg import draw_svg
 from graft_dsl.graphs.text import draw_text
 
@@ -24,7 +24,11 @@ FORMATS: dict[str, Callable[[Graph], str]] = {
 
 
 def render_graph(
-    plan: Plan, format: str, statuses: Mapping[str, str] | None = None, totals: Mapping[str, int] | None = None
+    plan: Plan,
+    format: str,
+    statuses: Mapping[str, str] | None = None,
+    totals: Mapping[str, int] | None = None,
+    calls: Mapping[str, Called] | None = None,
 ) -> str:
     """Render a plan as a graph. Each map is drawn as a single node with a progress count.
 
@@ -33,8 +37,9 @@ def render_graph(
         format: "text", "mermaid", "dot", "svg" or "json".
         statuses: A run's step statuses by path, such as `pick[3]/pack`, used to color the nodes.
         totals: The size of each map by path, including items that have not started.
+        calls: The calls of each async flow in the run, by the path of the flow's node.
 
     Raises:
         KeyError: If `format` is unknown.
     """
-    return FORMATS[format](graph_of(plan, statuses, totals))
+    return FORMATS[format](graph_of(plan, statuses, totals, calls))

@@ -55,7 +55,7 @@ def _title(box: Box) -> str:
 
 def _attributes(box: Box) -> str:
     fill, line = box.colors
-    parts = [f"label={_quoted(box.title + chr(10) + box.detail)}", f'fillcolor="{fill}"', f'color="{line}"']
+    parts = [f"label={_quoted(box.title + chr(10) + box.caption)}", f'fillcolor="{fill}"', f'color="{line}"']
     if shape := _SHAPES[ACTIONS[box.kind].outline]:
         parts.append(f"shape={shape}")
     if box.mapped:

@@ -34,10 +34,12 @@ def _walk(subgraph: Subgraph, prefix: str, final: bool) -> Iterator[tuple[bool, 
                 "status": box.status,
                 "done": box.done,
                 "total": box.total,
+                "line": box.line or None,
             },
         )
+    paths = {box.name: box.path for box in subgraph.boxes}
     for edge in subgraph.edges:
-        source, target = prefix + edge.source, prefix + edge.target
+        source, target = paths[edge.source], paths[edge.target]
         yield False, {"source": source, "target": target, "kind": edge.kind, "label": edge.label}
     for box in subgraph.boxes:
         if box.inner is not None:

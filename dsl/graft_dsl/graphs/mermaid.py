@@ -18,7 +18,7 @@ _ARROWS = {"need": "-->", "after": "-.->", "catch": "-.->"}
 
 def draw_mermaid(graph: Graph) -> str:
     ids: dict[str, str] = {}
-    lines = ["flowchart TD", *_subgraph(graph.picture, "  ", "", ids)]
+    lines = ["flowchart TD", *_subgraph(graph.picture, "  ", ids)]
     used = sorted({box.status for box in _boxes(graph.picture) if box.status})
     for status in used:
         fill, line = COLORS.get(status, ("#ffffff", "#333333"))
@@ -37,24 +37,25 @@ def _boxes(subgraph: Subgraph) -> Iterator[Box]:
                 yield from _boxes(box.inner)
 
 
-def _subgraph(subgraph: Subgraph, indent: str, prefix: str, ids: dict[str, str]) -> Iterator[str]:
+def _subgraph(subgraph: Subgraph, indent: str, ids: dict[str, str]) -> Iterator[str]:
     for box in subgraph.boxes:
         name = ids[box.path] = f"n{len(ids)}"
         if box.inner is None:
             opening, closing = _SHAPES[ACTIONS[box.kind].outline]
             if box.mapped and opening == "[":
                 opening, closing = "[[", "]]"
-            yield f"{indent}{name}{opening}{_label(box.title, box.detail)}{closing}"
+            yield f"{indent}{name}{opening}{_label(box.title, box.caption)}{closing}"
         else:
             yield f"{indent}subgraph {name}[{_label(box.title, '' if box.kind == 'nodes' else box.detail)}]"
-            yield from _subgraph(box.inner, indent + "  ", f"{box.path}/", ids)
+            yield from _subgraph(box.inner, indent + "  ", ids)
             yield f"{indent}end"
+    names = {box.name: ids[box.path] for box in subgraph.boxes}
     for edge in subgraph.edges:
         label = f"|{_label(edge.label)}|" if edge.label else ""
-        yield f"{indent}{ids[prefix + edge.source]} {_ARROWS[edge.kind]}{label} {ids[prefix + edge.target]}"
+        yield f"{indent}{names[edge.source]} {_ARROWS[edge.kind]}{label} {names[edge.target]}"
     if subgraph.finals is not None:
         yield f"{indent}subgraph f{len(ids)}[{_label('finally')}]"
-        yield from _subgraph(subgraph.finals, indent + "  ", prefix, ids)
+        yield from _subgraph(subgraph.finals, indent + "  ", ids)
         yield f"{indent}end"
 
 

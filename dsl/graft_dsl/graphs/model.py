@@ -2,6 +2,8 @@
 
 Nodes can share a block in the plan, but each gets its own copy here, since statuses differ. If that makes the graph too
 large, the innermost blocks are collapsed.
+
+The block of an async flow has only its function. Its calls come from a run, as `Called` records.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import Literal
 from attrs import define, field, frozen
 
 from graft.plan import Block, Node, Plan
+from graft.plan.calls import is_async
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import render_duration
 from graft.statuses import BAD, FINAL
@@ -23,6 +26,7 @@ MAX_BOXES = 20_000
 MAX_DETAIL = 60
 UNDONE = "undone"
 """Shown instead of `succeeded` for a step whose effect was undone."""
+UNKNOWN_CALLS = "its graph is known only as it runs"
 
 SEVERITY: tuple[str, ...] = (
     "failed",
@@ -88,10 +92,18 @@ class Box:
     inner: Subgraph | None = None
     folded: bool = False
     note: str = ""
+    line: str = ""  # the source location of a call or a nursery
+    is_function: bool = False  # of an async flow
 
     @property
     def colors(self) -> tuple[str, str]:
         return PLAIN if self.status is None else COLORS.get(self.status, PLAIN)
+
+    @property
+    def caption(self) -> str:
+        """The detail with the source location, for formats that omit `note`."""
+        location = self.note if self.is_function else self.line
+        return f"{self.detail} · {location}" if location else self.detail
 
     @property
     def title(self) -> str:
@@ -118,30 +130,77 @@ class Graph:
     picture: Subgraph
 
 
-def graph_of(plan: Plan, statuses: Mapping[str, str] | None = None, totals: Mapping[str, int] | None = None) -> Graph:
-    """Return the drawing of a plan. `statuses` and `totals` (the sizes of maps) are keyed by step path."""
-    folded = _fold(statuses or {}, totals or {})
-    top = Subgraph()
-    box_count = 0
-    todo: deque[tuple[Block, Subgraph, str]] = deque([(plan.root, top, "")])
-    while todo:  # breadth first, so that the innermost blocks are the ones collapsed
-        block, subgraph, prefix = todo.popleft()
+@frozen
+class Called:
+    """A call of an async flow with its `template`, or else a nursery or the flow itself with its `members`."""
+
+    name: str
+    line: str = ""
+    template: Plan | None = None
+    status: str | None = None  # of a nursery
+    note: str = ""  # of the flow, shown on its function
+    members: tuple[Called, ...] = ()
+    edges: tuple[Edge, ...] = ()
+
+
+def graph_of(
+    plan: Plan,
+    statuses: Mapping[str, str] | None = None,
+    totals: Mapping[str, int] | None = None,
+    calls: Mapping[str, Called] | None = None,
+) -> Graph:
+    """Return the drawing of a plan.
+
+    `statuses` and `totals` (the sizes of maps) are keyed by step path, and `calls` by the node path of each async flow.
+    """
+    builder, top = _Builder(_fold(statuses or {}, totals or {}), calls or {}), Subgraph()
+    builder.todo.append((plan, plan.root, top, ""))
+    while builder.todo:  # breadth first, so that the innermost blocks are the ones collapsed
+        builder.fill(*builder.todo.popleft())
+    return Graph(plan.name, plan.doc, top)
+
+
+class _Builder:
+    def __init__(self, tallies: Mapping[str, _Tally], calls: Mapping[str, Called]) -> None:
+        self._tallies, self._calls, self._count = tallies, calls, 0
+        self.todo: deque[tuple[Plan, Block, Subgraph, str]] = deque()
+
+    def fill(self, plan: Plan, block: Block, subgraph: Subgraph, prefix: str) -> None:
         parts = [(subgraph, block.nodes)]
         if block.finals:
             subgraph.finals = Subgraph()
             parts.append((subgraph.finals, block.finals))
         for part, nodes in parts:
             part.edges = _edges(nodes)
-            for node in _ordered(nodes, part.edges):
-                box = _box(plan, node, prefix, folded)
-                part.boxes.append(box)
-                box_count += 1
-                if (index := node.action.opens()) is not None:
-                    box.folded = box_count > MAX_BOXES
-                    if not box.folded:
-                        box.inner = Subgraph()
-                        todo.append((plan.blocks[index], box.inner, f"{box.path}/"))
-    return Graph(plan.name, plan.doc, top)
+            part.boxes += (self._node(plan, node, node.name, prefix) for node in _ordered(nodes, part.edges))
+        if is_async(block):
+            flow = self._calls.get(prefix.removesuffix("/"), Called("", note=UNKNOWN_CALLS))
+            function = next(box for box in subgraph.boxes if box.name == block.nodes[-1].name)
+            function.note, function.is_function = flow.note, True
+            self._add_calls(flow, subgraph, prefix)
+
+    def _node(self, plan: Plan, node: Node, name: str, prefix: str) -> Box:
+        box = _box(plan, node, name, prefix, self._tallies)
+        self._count += 1
+        if (index := node.action.opens()) is not None:
+            box.folded = self._count > MAX_BOXES
+            if not box.folded:
+                box.inner = Subgraph()
+                self.todo.append((plan, plan.blocks[index], box.inner, f"{box.path}/"))
+        return box
+
+    def _add_calls(self, parent: Called, subgraph: Subgraph, prefix: str) -> None:
+        subgraph.edges += parent.edges
+        for member in parent.members:
+            if member.template is not None:
+                box = self._node(member.template, member.template.root.nodes[0], member.name, prefix)
+            else:
+                box = Box(member.name, prefix + member.name, "nursery", "nursery", False, member.status)
+                box.inner = Subgraph()
+                self._add_calls(member, box.inner, prefix)
+            box.line, box.note = member.line, ", ".join(filter(None, (member.line, box.note)))
+            box.detail = f"nursery at {member.line}" if member.template is None else box.detail
+            subgraph.boxes.append(box)
 
 
 _INDEX = re.compile(r"\[[^\]]*\]")
@@ -170,9 +229,9 @@ def _fold(statuses: Mapping[str, str], totals: Mapping[str, int]) -> dict[str, _
     return tallies
 
 
-def _box(plan: Plan, node: Node, prefix: str, statuses: Mapping[str, _Tally]) -> Box:
-    path = prefix + node.name
-    box = Box(node.name, path, node.kind, _detail(plan, node), node.for_each is not None)
+def _box(plan: Plan, node: Node, name: str, prefix: str, statuses: Mapping[str, _Tally]) -> Box:
+    path = prefix + name
+    box = Box(name, path, node.kind, _detail(plan, node), node.for_each is not None)
     tally = statuses.get(path)
     if tally is not None and (shown := tally.steps or tally.items):
         counts = tally.steps if tally.total is None and not tally.items else tally.items

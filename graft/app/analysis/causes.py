@@ -12,15 +12,19 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve, frozen
 
 from graft import formatting
-from graft.app.analysis.failures import error_title
+from graft.api.runs import is_in_step
+from graft.app.analysis.failures import error_title, origins
 from graft.app.analysis.run_tree import RunTree, is_item
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
+from graft.plan.calls import MAX_CAUSES
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
     BETWEEN_ITERATIONS,
+    CANCELLED_BY_FLOW,
+    DEADLINE,
     FINAL,
     FINALLY_TIMEOUT,
     HOST_WAIT,
@@ -76,6 +80,8 @@ CAUSE_CODES: Final = {
     "round": "a later iteration of a loop",
     "undone": "its undo has run or is pending",
     "undoes": "it is the undo of another step",
+    "call": "the function of an async flow is waiting for one of its calls",
+    "flow": "its async flow cancelled it, or handled its failure",
 }
 """The stable cause codes and their meanings."""
 
@@ -180,7 +186,15 @@ def _backing_off(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    if step.reason in (SLEEPING, BETWEEN_ITERATIONS):
+    if step.is_suspended:
+        yield from _awaited_calls(tree, step)
+    elif step.reason == DEADLINE:
+        yield Cause("timer", "the deadline has not expired", until=step.due_at)
+    elif tree.is_function(step) and not step.reason.startswith(UNPLACEABLE):
+        run = tree.view.run_id
+        remedy = f"`graft upgrade {run}` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
+        yield Cause("person", f"it cannot continue; use {remedy}")
+    elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):
         yield Cause("timer", "sleeping" if step.reason == SLEEPING else "waiting between iterations", until=step.due_at)
     elif step.reason.startswith((APPROVAL, SIGNAL)):
         yield from _awaiting_response(tree, step)
@@ -191,6 +205,16 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause(
             "person", f"retry it with `graft retry {target}`, or mark it as done with `graft resolve {target} --did`"
         )
+
+
+def _awaited_calls(tree: RunTree, function: StepView) -> Iterator[Cause]:
+    """Yield the source line at which each branch of an async flow waits."""
+    by_line: dict[str, list[str]] = {}
+    for step in tree.steps_in(tree.scope(function.path)):
+        if step.call is not None and step.status not in FINAL and step.reason != DEADLINE:
+            by_line.setdefault(step.call.line, []).append(step.path)
+    for line, paths in by_line.items():
+        yield Cause("call", f"at {line} it waits for {formatting.join_names(paths)}", tuple(paths))
 
 
 def _awaiting_response(tree: RunTree, step: StepView) -> Iterator[Cause]:
@@ -260,7 +284,12 @@ def _describe_outcome(step: StepView) -> str:
 
 def _failed(tree: RunTree, step: StepView) -> Iterator[Cause]:
     """Yield the causes of a failure. A scope's failure is attributed to a step inside it."""
-    if step.error is not None and step.children:
+    if step.call is not None and _is_handled(tree, step):
+        yield Cause("flow", "the flow did not fail with this error")
+    if step.error is not None and tree.is_function(step):
+        for origin in (origin for origin in origins(step.error) if origin.node != step.path):
+            yield Cause("failure", f"its error comes from the failure of {origin.node}", (origin.node,))
+    elif step.error is not None and step.children:
         for leaf in step.error.leaves():
             if leaf.node and leaf.node != step.path:
                 yield Cause("failure", f"{leaf.node} failed: {error_title(leaf)}", (leaf.node,))
@@ -270,6 +299,19 @@ def _failed(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield from _stopped(tree, step)
     elif step.status == "timed_out" and step.reason:
         yield Cause("timeout", step.reason)
+
+
+def _is_handled(tree: RunTree, call: StepView) -> bool:
+    """Return whether an async flow has ended for another reason than the failure of one of its calls."""
+    function = next(filter(tree.is_function, tree.steps_in(tree.scope(call.path))), None)
+    if function is None or function.status not in FINAL:
+        return False
+    if function.error is not None and len(function.error.cause) >= MAX_CAUSES:
+        return False  # the error may omit this call
+    errors = [] if function.error is None else [function.error]
+    for error in errors:
+        errors += error.cause
+    return not any(is_in_step(error.node, call.path) for error in errors)
 
 
 def _not_caught(tree: RunTree, step: StepView, error: ErrorRecord) -> Iterator[Cause]:
@@ -302,6 +344,8 @@ def _stop_cause(tree: RunTree, path: str, target: str, reason: str) -> Cause:
         if tree.reason(scope) != reason or (target and tree.steps[target].status == "timed_out"):
             break
         target = scope
+    if reason == CANCELLED_BY_FLOW:
+        return Cause("flow", f"the flow stopped waiting for {target}: a deadline, a lost race or a failed branch")
     if reason.startswith("cancelled by "):
         return Cause("person", f"{_name(target)} was {reason}")
     if reason in _LIMITS:
@@ -338,7 +382,7 @@ def _failure(tree: RunTree, path: str, reason: str) -> Cause | None:
             continue  # its failures are a consequence of the cancellation
         failed = tree.failure(scope, reason)
         error = failed.error if failed is not None else tree.steps[scope].error if scope else tree.view.error
-        leaf = None if error is None else next(error.leaves())
+        leaf = None if error is None else next(origins(next(error.leaves())))
         if failed is None and (leaf is None or leaf.node in ("", path)):
             continue
         name = leaf.node if leaf is not None and leaf.node else failed.path if failed is not None else ""

@@ -13,6 +13,7 @@ from attrs import frozen
 
 from graft.app.analysis.run_tree import RunTree, is_item
 from graft.plan.undo_blocks import undone_path
+from graft.statuses import DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -50,7 +51,7 @@ class _Path:
 
     def walk_scope(self, scope: str, since: int, until: int) -> None:
         """Walk backwards through the steps of a scope."""
-        steps = _FinishOrder(self._tree.steps_in(scope), self._now)
+        steps = _FinishOrder(self._candidates(scope), self._now)
         is_truncated = bool(scope) and (self._tree.steps[scope].rounds or 0) > len(self._tree.steps_in(scope))
         step, at = steps.pop_last(), until
         while step is not None and at > since:
@@ -68,12 +69,21 @@ class _Path:
             step, at = before, start
         self._add(scope, since, at, is_between=not is_truncated)  # iterations omitted from the view ran then
 
+    def _candidates(self, scope: str) -> Sequence[StepView]:
+        """Return a scope's steps. An async flow's function spans its calls, and a pending deadline delays nothing."""
+        steps = self._tree.steps_in(scope)
+        if all(step.call is None for step in steps):
+            return steps
+        return [step for step in steps if not self._tree.is_function(step) and step.reason != DEADLINE]
+
     def _add(self, path: str, since: int, until: int, *, is_between: bool = False) -> None:
         if since < until:
             self.links.append(PathLink(path, since, until, is_between))
 
     def _predecessor(self, step: StepView, steps: _FinishOrder) -> StepView | None:
         """Return the sibling that `step` waited for, or None if it started with its scope."""
+        if step.call is not None:  # only the end of another call lets the function continue
+            return steps.pop_last(steps.start(step))
         if step.status == "cancelled":
             failed = self._tree.failure(self._tree.scope(step.path), step.reason)
             if failed is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from graft.app.analysis.outline import plan_path, run_nodes
+from graft.app.analysis.outline import node_at, plan_path, run_nodes
 from graft.engine.driver.state.reasons import plain_reason
 from graft.safe_text import plain_text
 from graft.statuses import BAD
@@ -30,14 +30,27 @@ def fatal_errors(view: RunView) -> list[ErrorRecord]:
     return list(dict.fromkeys(view.error.leaves()))
 
 
+def origins(error: ErrorRecord) -> Iterator[ErrorRecord]:
+    """Yield the errors of the calls that failed an async flow's function, or else the error itself."""
+    causes = [leaf for cause in error.cause for leaf in cause.leaves() if leaf.node not in ("", error.node)]
+    if not causes:
+        yield error
+    for cause in causes:
+        yield from origins(cause)
+
+
 def tolerated_errors(view: RunView) -> Iterator[ErrorRecord]:
-    """Yield the errors that were contained by `tolerate`, `on_failure` or `catch`."""
+    """Yield the errors that were contained by `tolerate`, `on_failure` or `catch`.
+
+    The errors of an async flow's calls are omitted. Its function has either handled them or failed with them.
+    """
     nodes = run_nodes(view)
     waiting = [(step, view.status == "succeeded") for step in reversed(view.steps)]
     while waiting:
         step, is_contained = waiting.pop()
-        if (node := nodes.get(plan_path(step.path))) is None:
+        if step.call is not None and step.status != "succeeded":
             continue
+        node = node_at(nodes, step.path)
         is_contained = is_contained or step.status == "succeeded" or node.on_failure == "continue"
         if (
             is_contained

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING
 
+from graft.api.json_records import walk_steps
 from graft.plan import Block, Node, Plan
 from graft.plan.added_nodes import GROUP
+from graft.plan.calls import is_async
 from graft.plan.undo_blocks import SUFFIX
 
 if TYPE_CHECKING:
-    from graft.api.runs import RunView
+    from graft.api.runs import RunView, StepView
 
 MAX_DETAIL = 60
 _INDEX = re.compile(r"\[[^\]]*\]")  # an item's index or key
@@ -42,12 +44,12 @@ def caught_by(plan: Plan) -> dict[str, list[str]]:
     return handlers
 
 
-def walk(plan: Plan, parent: str = "") -> Iterator[tuple[int, str, Node, bool]]:
+def walk(plan: Plan, parent: str = "", block: int = GROUP) -> Iterator[tuple[int, str, Node, bool]]:
     """Yield (depth, path, node, is_final) for every node, depth first and in dependency order.
 
-    For a dynamically added plan, `parent` is the path of the step that added it.
+    For a dynamically added or called plan, `parent` is the path of the step that opened its `block`.
     """
-    waiting = [_entries(plan.blocks[GROUP], 0, f"{parent}/") if parent else _entries(plan.root, 0, "")]
+    waiting = [_entries(plan.blocks[block], 0, f"{parent}/") if parent else _entries(plan.root, 0, "")]
     while waiting:
         entry = next(waiting[-1], None)
         if entry is None:
@@ -55,22 +57,75 @@ def walk(plan: Plan, parent: str = "") -> Iterator[tuple[int, str, Node, bool]]:
             continue
         yield entry
         depth, path, node, _ = entry
-        block = node.action.opens()
-        if block is not None:
-            waiting.append(_entries(plan.blocks[block], depth + 1, path + "/"))
+        if (inner := node.action.opens()) is not None:
+            waiting.append(_entries(plan.blocks[inner], depth + 1, path + "/"))
 
 
 def run_nodes(view: RunView) -> dict[str, Node]:
-    """Return a run's nodes by path, including dynamically added ones."""
+    """Return a run's nodes by path, including dynamically added ones and calls. Look steps up with `node_at`.
+
+    The items of a map share their nodes, but each async flow among them makes its own calls. So the steps of such a
+    call are also listed under their own paths.
+    """
     nodes = plan_nodes(view.plan)
+    for step, template in run_calls(view):
+        called = _with_undos_and_checks({path: node for path, node, _ in walk_call(step, template)})
+        nodes |= called
+        if "[" in step.path:
+            paths = (step.path + SUFFIX, *(inner.path for inner in walk_steps((step,))))
+            nodes.update((path, called[plan_path(path)]) for path in paths if plan_path(path) in called)
     for addition in view.added:
         nodes |= plan_nodes(addition.plan, plan_path(addition.path))
     return nodes
 
 
+def node_at(nodes: Mapping[str, Node], path: str) -> Node:
+    """Return the node of a step, given the `run_nodes`. Raises KeyError."""
+    return nodes.get(path) or nodes[plan_path(path)]
+
+
+def run_calls(view: RunView) -> Iterator[tuple[StepView, Plan]]:
+    """Yield the steps that async flows have called, parents first, with their templates."""
+    templates = {template.key: template.plan for template in view.templates}
+    for step in walk_steps(view.steps) if templates else ():
+        if step.call is not None:
+            yield step, templates[step.call.template]
+
+
+def walk_call(step: StepView, template: Plan) -> Iterator[tuple[str, Node, bool]]:
+    """Yield (path, node, is_final) for a call, and for the nodes of the flow that it calls, if any."""
+    path, node = plan_path(step.path), template.root.nodes[0]
+    yield path, node, False
+    if (block := node.action.opens()) is not None:
+        yield from (entry[1:] for entry in walk(template, path, block))
+
+
+def block_of(view: RunView, path: str) -> Block | None:
+    """Return the block of a step's scope, or None if the step is a check or was added dynamically."""
+    plan, block = view.plan, view.plan.root
+    templates, parts = {step.path: template for step, template in run_calls(view)}, path.split("/")
+    for depth, part in enumerate(parts[:-1], 1):
+        if template := templates.get("/".join(parts[:depth])):
+            plan, node = template, template.root.nodes[0]
+        else:
+            node = next(node for node in (*block.nodes, *block.finals) if node.name == plan_path(part))
+        if (opened := node.action.opens()) is None:
+            return None
+        block = plan.blocks[opened]
+    return block
+
+
+def has_async_flow(plan: Plan) -> bool:
+    """Return whether a plan is an async flow, or has one among its sub-flows."""
+    return any(map(is_async, plan.blocks))
+
+
 def plan_nodes(plan: Plan, parent: str = "") -> dict[str, Node]:
     """Return a plan's nodes by path, including `undo` and `check` nodes."""
-    nodes = {path: node for _, path, node, _ in walk(plan, parent)}
+    return _with_undos_and_checks({path: node for _, path, node, _ in walk(plan, parent)})
+
+
+def _with_undos_and_checks(nodes: dict[str, Node]) -> dict[str, Node]:
     undos = {path + SUFFIX: node.undo or node for path, node in nodes.items()}
     checks = {f"{path}/{node.check.name}": node.check for path, node in nodes.items() if node.check is not None}
     return nodes | undos | checks

@@ -1,7 +1,8 @@
 """Preview of a retry: which steps rerun, which are kept, and which failure handlers have run in the meantime.
 
-This mirrors the rules in `graft.engine.operations.reopen`. Handlers matter because one (a refund, say) may have
-reversed the effect of a step that the retry keeps.
+This mirrors the rules in `graft.engine.operations.reopen`, except in a run with async flows, for which the engine
+reports a `RetryEffect`. Handlers matter because one (a refund, say) may have reversed the effect of a step that the
+retry keeps.
 """
 
 from __future__ import annotations
@@ -15,20 +16,30 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from attrs import evolve, frozen
 
+from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView
 from graft.app.analysis.changes import changed_flow
 from graft.app.analysis.failures import tolerated_errors
-from graft.app.analysis.outline import downstream_nodes, layer_depth, plan_path, run_nodes, topological_order
+from graft.app.analysis.outline import (
+    downstream_nodes,
+    has_async_flow,
+    layer_depth,
+    node_at,
+    run_calls,
+    run_nodes,
+    topological_order,
+)
 from graft.app.analysis.unschedulable import is_unplaceable
 from graft.errors import RunConflict, UnknownRun
 from graft.formatting import MAX_LISTED, join_names
 from graft.plan import ACTIONS
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
 from graft.plan.added_nodes import GROUP
+from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import ANSWERS, BAD, FINAL, NOT_SELECTED
+from graft.statuses import ANSWERS, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView
@@ -55,6 +66,10 @@ class ReopenedScope(msgspec.Struct, frozen=True):
     inside: frozenset[str]
 
     @property
+    def is_async(self) -> bool:
+        return self.block is not None and is_async(self.block)
+
+    @property
     def kept(self) -> list[StepView]:
         return [step for step in self.steps if not self.is_opened(step)]
 
@@ -63,7 +78,7 @@ class ReopenedScope(msgspec.Struct, frozen=True):
 
     def may_skip_again(self, step: StepView) -> bool:
         """Return whether the step was skipped by its own condition, and so may be skipped again."""
-        if self.block is None or step.status != "skipped" or step.reason == NOT_SELECTED:
+        if self.block is None or self.is_async or step.status != "skipped" or step.reason == NOT_SELECTED:
             return False
         rerun = {child.node for child in self.steps if self.is_opened(child)}
         return not any(step.node in downstream_nodes(self.block, name) for name in rerun)
@@ -72,12 +87,26 @@ class ReopenedScope(msgspec.Struct, frozen=True):
 def parked_steps(view: RunView) -> list[StepView]:
     """Return the steps that gave up and are waiting for a manual retry."""
     waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
-    return [step for step in waiting if not is_unplaceable(step) and not step.reason.startswith(ANSWERS)]
+    return [
+        step for step in waiting if not (is_unplaceable(step) or step.is_suspended or step.reason.startswith(ANSWERS))
+    ]
 
 
-def reopened_scopes(view: RunView, path: str | None) -> Iterator[ReopenedScope]:
-    """Yield every scope that a retry from `path` reopens, starting with the root."""
-    nodes = run_nodes(view)
+async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) -> RetryEffect | None:
+    """Ask the engine what a retry does, if the plan cannot tell. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    plans = (view.plan, *(addition.plan for addition in view.added))
+    is_needed = view.status in FINAL and any(map(has_async_flow, plans))
+    return await reader.inspect(RetryQuery(view.run_id, path or "")) if is_needed else None
+
+
+def reopened_scopes(view: RunView, path: str | None, effect: RetryEffect | None = None) -> Iterator[ReopenedScope]:
+    """Yield every scope that a retry from `path` reopens, starting with the root.
+
+    Without an `effect`, the steps that rerun in an async flow are a lower bound.
+    """
+    nodes, templates = run_nodes(view), {step.path: template for step, template in run_calls(view)}
+    known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
     starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
     added = {addition.path: addition.plan for addition in view.added}
     waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
@@ -91,19 +120,26 @@ def reopened_scopes(view: RunView, path: str | None) -> Iterator[ReopenedScope]:
         rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
         if container == "loop" and not whole:
             rerun, inside = _iterations_to_rerun(steps, rerun, inside)
+        if known is not None and not whole:
+            rerun, inside = all_paths & known[0] | rerun & _never_started(steps), all_paths & known[1]
         scope = ReopenedScope(block, steps, rerun, inside)
         yield scope
         for step in steps:
             if step.children and scope.is_opened(step):
-                node, inside_of = nodes[plan_path(step.path)], plan
+                node, inside_of = node_at(nodes, step.path), templates.get(step.path, plan)
                 opened: Block | Layer | None = node.layer(layer_depth(step.path))
                 if opened is None:
                     index = GROUP if step.path in added else node.action.opens()
                     if index is None:
                         continue  # its only child is its `check`
-                    inside_of = added.get(step.path, plan)
+                    inside_of = added.get(step.path, inside_of)
                     opened = inside_of.blocks[index]
                 waiting.append((inside_of, opened, step.children, step.path in rerun))
+
+
+def _never_started(steps: tuple[StepView, ...]) -> set[str]:
+    """Return the paths of the nodes that have no record in the engine."""
+    return {step.path for step in steps if step.reason == NEVER_STARTED}
 
 
 def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
@@ -127,7 +163,7 @@ def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Itera
     """Yield the at-most-once steps that have already started and that a retry would rerun."""
     nodes, done = run_nodes(view), set(undone_steps(view.steps))
     for step in (step for scope in scopes for step in scope.steps if step.path in scope.rerun - done):
-        if step.attempt and step.status != "failed" and nodes[plan_path(step.path)].effect == "once":
+        if step.attempt and step.status != "failed" and node_at(nodes, step.path).effect == "once":
             yield step.path
 
 
@@ -144,11 +180,17 @@ def _plan_rerun(
     inside = {step.path for step in steps if step.path in begin and step.children and not starts.get(step.path)}
     if block is None:
         return frozenset(begin - inside), frozenset(inside)
+    if is_async(block):
+        return frozenset(begin - inside | {step.path for step in steps if _is_cleanup(step)}), frozenset(inside)
     finals = {node.name for node in block.finals}
     begin |= {step.path for step in steps if step.node in finals}
     after = {name for step in steps if step.path in begin for name in downstream_nodes(block, step.node)}
     rerun = (begin - inside) | {step.path for step in steps if step.node in after}
     return frozenset(rerun), frozenset(inside - rerun)
+
+
+def _is_cleanup(step: StepView) -> bool:
+    return step.call is not None and step.call.is_cleanup
 
 
 def _iterations_to_rerun(
@@ -163,6 +205,10 @@ def _iterations_to_rerun(
 def executed_handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
     """Yield (path, reason) for the failure handlers and `finally` steps that ran in a scope."""
     if scope.block is None:
+        return
+    if scope.is_async:
+        ran = (step for step in scope.steps if step.started_at and step.kind not in EFFECT_FREE_KINDS)
+        yield from ((step.path, "cleanup") for step in ran if _is_cleanup(step))
         return
     steps = {step.node: step for step in scope.steps}
     failed = {name for name, step in steps.items() if step.status in BAD}
@@ -213,13 +259,13 @@ def check_retry(view: RunView, path: str | None) -> None:
         raise RunConflict(f"run {view.run_id} succeeded", hint=f"name a step to rerun from: {what}")
 
 
-def describe_retry(view: RunView, path: str | None) -> list[str]:
+def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None = None) -> list[str]:
     """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
     if view.status not in FINAL:
         parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
         return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
-    scopes = list(reopened_scopes(view, path))
+    scopes = list(reopened_scopes(view, path, effect))
     root, undone = scopes[0], undone_steps(view.steps)
     lines = [
         f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
@@ -227,11 +273,11 @@ def describe_retry(view: RunView, path: str | None) -> list[str]:
         *_inside_lines(scopes),
     ]
     if root.kept:
-        lines.append(f"  keeps: {join_names([step.node for step in root.kept])}")
+        lines.append(f"  keeps: {join_names([step.path for step in root.kept])}")
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
-    if checked := [name for name in once if nodes[plan_path(name)].check is not None]:
+    if checked := [name for name in once if node_at(nodes, name).check is not None]:
         lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
-    if unchecked := [name for name in once if nodes[plan_path(name)].check is None]:
+    if unchecked := [name for name in once if node_at(nodes, name).check is None]:
         lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
     return lines + _handlers_warning(view, scopes) + _file_changed(view)
 
@@ -250,7 +296,7 @@ def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
 
     for step in [step for step in scopes[0].steps if step.path in inside][:MAX_LISTED]:
         if paths := list(parts(step)):
-            yield f"    in {step.node}: {join_names(paths)}"
+            yield f"    in {step.path}: {join_names(paths)}"
 
 
 def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
@@ -286,11 +332,13 @@ def _rerun_steps(root: ReopenedScope) -> list[StepView]:
 def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undone: Sequence[str]) -> str:
     within = (step.path + "/", step.path + "[")
     if path is not None and path.startswith(within):
-        return f"{step.node} (from {path})"
+        return f"{step.path} (from {path})"
     if step.path in root.inside:
         was_undone = any(other.startswith(within) for other in undone)
-        return f"{step.node} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
-    return f"{step.node} (unless it is skipped again)" if root.may_skip_again(step) else step.node
+        return f"{step.path} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
+    if root.is_async and step.call is None and step.node == FUNCTION_NAME:
+        return f"{step.path} (replaying the kept calls)"
+    return f"{step.path} (unless it is skipped again)" if root.may_skip_again(step) else step.path
 
 
 @frozen
@@ -318,12 +366,13 @@ async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> Ret
         context = await reader.get(run_id, around=path, summarize=True)  # `view` omits old loop iterations
         if not _has_step(context, path):
             raise UnknownRun(f"run {run_id} has no step {path[:200]}")
-        view = evolve(view, steps=_merge(view.steps, context.steps), added=view.added + context.added)
+        steps, templates = _merge(view.steps, context.steps), view.templates + context.templates
+        view = evolve(view, steps=steps, added=view.added + context.added, templates=templates)
     check_retry(view, path)
     if view.status not in FINAL:
         parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
         return RetryPreview(view.generation, parked[:MAX_PATHS], len(parked), [], 0, list(_warnings(view, ())))
-    scopes = list(reopened_scopes(view, path))
+    scopes = list(reopened_scopes(view, path, await read_retry_effect(reader, view, path)))
     nested = {
         child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
     }
@@ -351,9 +400,9 @@ def _merge(steps: tuple[StepView, ...], context: tuple[StepView, ...]) -> tuple[
 
 def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
-    if checked := [path for path in once if nodes[plan_path(path)].check is not None]:
+    if checked := [path for path in once if node_at(nodes, path).check is not None]:
         yield f"{join_names(checked)} may run only once, so a check runs first."
-    if unchecked := [path for path in once if nodes[plan_path(path)].check is None]:
+    if unchecked := [path for path in once if node_at(nodes, path).check is None]:
         yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
     handlers, undone = possibly_undone(view, scopes)
     if undone:

@@ -6,9 +6,13 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from attrs import evolve
+
 from graft.api.json_records import walk_steps
-from graft.app.analysis.outline import layer_depth, plan_path, run_nodes, walk
+from graft.app.analysis.inspection.nurseries import Nursery, nest
+from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
 from graft.app.analysis.retry_preview import undone_steps
+from graft.plan.calls import is_function
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD
 
@@ -32,8 +36,9 @@ class RunTree:
         self.undos = {undone: step for step in self.steps.values() if (undone := undone_path(step.path)) is not None}
         self._nodes = run_nodes(view)
         self._finals = {path for _, path, _, is_final in walk(view.plan) if is_final}
+        self._finals.update(path for call in run_calls(view) for path, _, is_final in walk_call(*call) if is_final)
         self._scopes = {child.path: step.path for step in self.steps.values() for child in step.children}
-        self._named = {(self.scope(path), step.node): step for path, step in self.steps.items()}
+        self._named = {(self.scope(path), step.node): step for path, step in self.steps.items() if step.call is None}
         self._catchers: dict[str, list[str]] = {}
         for path, node in self._nodes.items():
             for catch in node.catch:
@@ -60,7 +65,12 @@ class RunTree:
 
     def node(self, step: StepView) -> Node | None:
         """Return the step's node, or None if an upgrade removed it."""
-        return self._nodes.get(plan_path(step.path))
+        return self._nodes.get(step.path) or self._nodes.get(plan_path(step.path))
+
+    def is_function(self, step: StepView) -> bool:
+        """Return whether the step is the function of an async flow."""
+        node = None if step.call is not None or undone_path(step.path) else self.node(step)
+        return node is not None and is_function(node)
 
     def is_final(self, step: StepView) -> bool:
         """Return whether the step is a `finally` node."""
@@ -77,7 +87,9 @@ class RunTree:
         return check is not None and any(child.path == f"{step.path}/{check.name}" for child in step.children[:1])
 
     def needs(self, step: StepView) -> list[StepView]:
-        """Return the step's dependencies. Map items have none."""
+        """Return the step's dependencies. Map items have none, and those of a call are what its branch waited for."""
+        if step.call is not None:
+            return [self.steps[path] for path in step.call.after if path in self.steps]
         node = self.node(step)
         if node is None or is_item(step) or undone_path(step.path) is not None:
             return []
@@ -92,16 +104,20 @@ class RunTree:
             self._races[scope] = [step for step in steps if (node := self.node(step)) and node.join == "any_succeeded"]
         return self._races[scope]
 
+    def _failed(self, scope: str) -> Iterator[StepView]:
+        """Yield the steps whose failure can stop a scope. That of a call only raises an exception in its flow."""
+        return (step for step in self.steps_in(scope) if step.status in BAD and step.call is None)
+
     def first_failed(self, scope: str) -> StepView | None:
         if scope not in self._first_failed:
-            self._first_failed[scope] = next((step for step in self.steps_in(scope) if step.status in BAD), None)
+            self._first_failed[scope] = next(self._failed(scope), None)
         return self._first_failed[scope]
 
     def failure(self, scope: str, reason: str) -> StepView | None:
         """Return the step of a scope whose failure stopped its siblings with `reason`."""
         key = (scope, reason)
         if key not in self._failures:  # cached, because this is called for every item
-            candidates = (step for step in self.steps_in(scope) if step.status in BAD and _matches_reason(step, reason))
+            candidates = (step for step in self._failed(scope) if _matches_reason(step, reason))
             self._failures[key] = min(candidates, key=lambda step: step.ended_at or 0, default=None)
         return self._failures[key]
 
@@ -120,6 +136,7 @@ def _matches_reason(step: StepView, reason: str) -> bool:
 if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.plan import Plan
+    from graft_dsl.graphs.model import Called
 
 
 def render_run(plan: Plan, format_: str, view: RunView) -> str:
@@ -135,4 +152,36 @@ def render_run(plan: Plan, format_: str, view: RunView) -> str:
             undone += [steps[path]] if all(step.status == "succeeded" for step in walk_steps((undo,))) else []
     statuses.update((step.path, UNDONE) for step in undone if step.status == "succeeded")
     totals = {path: step.map_total for path, step in steps.items() if step.map_total is not None}
-    return render_graph(plan, format_, statuses, totals)
+    return render_graph(plan, format_, statuses, totals, dict(_drawn_calls(RunTree(view))))
+
+
+def _drawn_calls(tree: RunTree) -> Iterator[tuple[str, Called]]:
+    """Yield the node path and the calls of each async flow. Those of a map's items are merged by name."""
+    from graft_dsl.graphs.model import Called, Edge
+
+    templates = {template.key: template.plan for template in tree.view.templates}
+
+    def drawn(member: StepView | Nursery[StepView]) -> Called:
+        name = _last_part(member.path)
+        if not isinstance(member, Nursery):
+            assert member.call is not None
+            return Called(name, member.call.line, templates[member.call.template])
+        edges = tuple(Edge(_last_part(source), _last_part(target), "need") for source, target in member.edges)
+        return Called(name, member.line, None, member.status, "", tuple(map(drawn, member.members)), edges)
+
+    calls: dict[str, dict[str, StepView]] = {}
+    notes: dict[str, str] = {}
+    for function in filter(tree.is_function, tree.steps.values()):
+        scope = tree.scope(function.path)
+        by_path = calls.setdefault(plan_path(scope), {})
+        notes.setdefault(plan_path(scope), function.reason if function.is_suspended else "")
+        for step in tree.steps_in(scope):
+            if step.call is not None:
+                call = evolve(step.call, after=tuple(map(plan_path, step.call.after)))
+                by_path.setdefault(plan_path(step.path), evolve(step, path=plan_path(step.path), call=call))
+    for scope, by_path in calls.items():
+        yield scope, evolve(drawn(nest(scope, by_path.values())), note=notes[scope])
+
+
+def _last_part(path: str) -> str:
+    return path.rpartition("/")[2]

@@ -28,6 +28,7 @@ from graft.app.analysis.reused_types import check_reused_types
 from graft.app.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
+from graft.plan.calls import is_async
 from graft.plan.placement import required_anchors
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
@@ -80,6 +81,11 @@ async def select(
     path = from_node if from_node is not None else only
     assert path is not None
     block = plan.root
+    if is_async(block):
+        raise UsageError(
+            f"{plan.name} is an async flow, so it has no graph from which `--from` or `--only` could select",
+            hint=f"to rerun an earlier run from one of its steps: graft retry RUN --from {path}",
+        )
     name = path.partition("[")[0] if only is None and _has_keys(block, path) else path
     _check_name(block, name, is_only=only is not None)
     if only is not None:

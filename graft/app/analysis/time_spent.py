@@ -6,7 +6,18 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from graft.statuses import BETWEEN_ITERATIONS, FINAL, INTERRUPTED, LOST_MEMBER, SIGNAL, SLEEPING, STATUSES, UNPLACEABLE
+from graft.statuses import (
+    AWAITING,
+    BETWEEN_ITERATIONS,
+    DEADLINE,
+    FINAL,
+    INTERRUPTED,
+    LOST_MEMBER,
+    SIGNAL,
+    SLEEPING,
+    STATUSES,
+    UNPLACEABLE,
+)
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView
@@ -114,8 +125,10 @@ class TimeSpent:
                 return "pool" if node is not None and node.uses else "slot"
             case "backing_off":
                 return "backoff"
-            case "waiting" if event.reason in (SLEEPING, BETWEEN_ITERATIONS):
+            case "waiting" if event.reason in (SLEEPING, BETWEEN_ITERATIONS, DEADLINE):
                 return "timer"
+            case "waiting" if event.reason.startswith(AWAITING):
+                return "between"
             case "waiting" if event.reason.startswith(SIGNAL):
                 return "signal"
             case "waiting":

@@ -16,18 +16,31 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from graft import formatting
-from graft.api.runs import WIDE_MAP, EventView, Idle, ItemsSucceeded, work_ms
+from graft.api.runs import SHORT_DEADLINE_MS, WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
 from graft.app.analysis.failures import error_title
-from graft.app.analysis.outline import layer_depth
+from graft.app.analysis.outline import layer_depth, run_calls
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.undo_blocks import SUFFIX
-from graft.statuses import ACTIVE, BAD, BETWEEN_ITERATIONS, FINAL, INTERRUPTED, MANUAL, SLEEPING, STATUSES, UNPLACEABLE
+from graft.statuses import (
+    ACTIVE,
+    AWAITING,
+    BAD,
+    BETWEEN_ITERATIONS,
+    DEADLINE,
+    FINAL,
+    INTERRUPTED,
+    MANUAL,
+    SLEEPING,
+    STATUSES,
+    UNPLACEABLE,
+)
 
 if TYPE_CHECKING:
     from graft.api.runs import MapView, RunView, StepProgress
-    from graft.plan import ErrorRecord, Node, Plan
+    from graft.plan import Block, ErrorRecord, Node, Plan
     from graft.plan.records import Layer
 
 # Event names that differ from the resulting status.
@@ -61,6 +74,10 @@ class Line(msgspec.Struct, eq=False):
     collapsed: set[str] | None = None  # successful items of a wide map whose lines were dropped
     counts: defaultdict[str, int] = msgspec.field(default_factory=partial(defaultdict, int))  # a Counter is slow
     is_dynamic: bool = False  # the step added nodes dynamically
+    plan: Plan | None = None  # the one that defines `node`
+    call: CallView | None = None  # known only from a view, not from events
+    is_deadline: bool = False
+    is_short: bool = False  # a deadline that is worth waiting for
 
     @property
     def is_map(self) -> bool:
@@ -90,33 +107,50 @@ def _is_collapsible(line: Line) -> bool:
     )
 
 
-def _sleeps(node: Node | None, reason: str) -> bool:
-    """Return whether a timer wakes the waiting step: a `sleep`, or an unschedulable step's `queue_timeout`."""
+def _sleeps(line: Line, reason: str) -> bool:
+    """Return whether a timer wakes the waiting step: a `sleep`, a short deadline, or a `queue_timeout`."""
+    node = line.node
+    if reason == DEADLINE:
+        return line.is_short
     if node is None:
         return reason == SLEEPING
     return node.action.is_timer or (bool(node.queue_timeout_ms) and reason.startswith(UNPLACEABLE))
 
 
+def _opened_block(line: Line) -> Block | None:
+    """Return the block of the root, a group or a sub-flow, if it is known."""
+    index = 0 if line.parent is None else None if line.node is None else line.node.action.opens()
+    return None if index is None or line.plan is None else line.plan.blocks[index]
+
+
+def _may_be_function(line: Line) -> bool:
+    """Return whether a line may be the function of an async flow. Events do not tell the nodes of a called flow."""
+    return line.label == FUNCTION_NAME if line.node is None else is_function(line.node)
+
+
 class Row(msgspec.Struct, frozen=True):
-    """One row of the view: a line of the tree, or the counts of lines that do not fit."""
+    """One row of the view: a line of the tree, a heading, or the counts of lines that do not fit."""
 
     depth: int
     line: Line | None
     more: tuple[tuple[str, int], ...] = ()
+    heading: str = ""  # of a nursery
 
 
 class Board:
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
-        self.root = Line("", plan.name, status="running")
+        self.root = Line("", plan.name, status="running", plan=plan)
         self.counts: Counter[str] = Counter()  # leaf steps and waiting iterations, by status
         self.sleeping = 0  # steps waiting for a timer
-        self.heartbeating = 0  # running steps with a heartbeat
+        self.heartbeating = 0  # running steps that have, or may have, a heartbeat
         self.paused = ""  # the reason for the pause
         self.idle: Idle = ()
-        self._nodes: dict[int, Mapping[str, Node]] = {}
+        self.functions = 0  # running steps that are, or may be, the functions of async flows
+        self._templates: dict[str, Plan] = {}  # by the path of a call
+        self._nodes: dict[int, Mapping[str, Node]] = {}  # by the `id` of a block
         self._lines: dict[str, Line] = {"": self.root}
-        for node in self._block(0).values():
+        for node in self._block(plan.root).values():
             self._add(self.root, node.name, node.name, node)
 
     @classmethod
@@ -129,12 +163,16 @@ class Board:
         return board
 
     def _load(self, view: RunView) -> None:
+        self._templates = {step.path: template for step, template in run_calls(view)}
+        self.root.counts["succeeded"] += view.left_out
+        self.counts["succeeded"] += view.left_out
         waiting = deque(view.steps)
         while waiting:
             step = waiting.popleft()
             line = self.line(step.path)
             line.started_at, line.ended_at, line.attempt = step.started_at, step.ended_at, step.attempt
             line.total, line.due_at, line.member = step.map_total, step.due_at, step.member
+            line.call, line.is_short = step.call, (step.due_at or 0) - (step.started_at or 0) <= SHORT_DEADLINE_MS
             if step.rounds is not None:  # the view omits early iterations of a long loop
                 line.counts["succeeded"] += step.rounds - sum(
                     descendant.status in FINAL for descendant in step.children
@@ -170,6 +208,8 @@ class Board:
             self._set_status(line, status, event.reason)
             if status == "succeeded" and _is_collapsible(line):
                 self._forget(line)
+            elif status == "cancelled" and line.is_deadline:  # it was met
+                self._discard(line)
         return line
 
     def _count_items(self, event: ItemsSucceeded) -> None:
@@ -184,6 +224,13 @@ class Board:
         for path in event.others:
             if path not in unknown:
                 self.apply(EventView(event.seq, event.run_id, event.at, path, event.what, "", event.attempt))
+
+    def _discard(self, line: Line) -> None:
+        """Drop a line and its count."""
+        assert line.parent is not None, "the root is never dropped"
+        line.parent.counts[line.status] -= 1
+        self._count(line, line.status, line.reason, -1)
+        self._forget(line)
 
     def _forget(self, line: Line) -> None:
         """Drop the line of a successful item or iteration to bound memory. Only its count remains."""
@@ -221,6 +268,9 @@ class Board:
         if line is None or line is self.root:
             return
         line.reason = error.type
+        for cause in error.cause:  # the calls that failed an async flow
+            for leaf in cause.leaves():
+                self.abbreviate_error(leaf)
         while (line := line.parent) is not None:
             if line.status in BAD and error.type in line.reason:
                 line.reason = line.reason.partition(":")[0]
@@ -255,7 +305,7 @@ class Board:
 
     def _open(self, line: Line) -> None:
         """Add pending lines for the nodes of a group or sub-flow that has started."""
-        block = line.node.action.opens() if line.node is not None and line.layer is None else None
+        block = _opened_block(line) if line.parent is not None and line.layer is None else None
         if block is not None and not line.path.endswith(SUFFIX):  # undo lines come from their own events
             for node in self._block(block).values():
                 if f"{line.path}/{node.name}" not in self._lines:
@@ -268,6 +318,7 @@ class Board:
             parent.is_dynamic = True
         layer = None if node is None else node.layer(layer_depth(path))
         line = self._lines[path] = parent.children[path] = Line(path, label, node, parent, layer)
+        line.plan = self._templates.get(path.removesuffix(SUFFIX), parent.plan)
         parent.counts["pending"] += 1
         if parent.collapsed and path in parent.collapsed:  # it runs again
             parent.collapsed.remove(path)
@@ -280,6 +331,7 @@ class Board:
     def _set_status(self, line: Line, status: str, reason: str) -> None:
         before, old_reason = line.status, line.reason
         line.status, line.reason, line.progress = status, reason, ""
+        line.is_deadline |= reason == DEADLINE
         if (parent_line := line.parent) is not None:
             for table, statuses in ((parent_line.active, ACTIVE), (parent_line.bad, BAD)):
                 if status in statuses:
@@ -293,18 +345,24 @@ class Board:
 
     def _count(self, line: Line, status: str, reason: str, change: int) -> None:
         is_rest = status == "waiting" and reason == BETWEEN_ITERATIONS
-        if line.is_scope and not is_rest:
+        if (line.is_scope and not is_rest) or (status == "waiting" and reason.startswith(AWAITING)):
             return
+        if status == "running" and _may_be_function(line):
+            self.functions += change
         self.counts[status] += change
-        if status == "waiting" and (is_rest or _sleeps(line.node, reason)):
+        if status == "waiting" and (is_rest or _sleeps(line, reason)):
             self.sleeping += change
-        elif status == "running" and line.node is not None and line.node.heartbeat_ms:
+        elif status == "running" and (line.node is None or line.node.heartbeat_ms):
             self.heartbeating += change
 
-    def is_idle(self, *, timers_count: bool) -> bool:
-        """Return whether only waiting steps remain. With `timers_count`, a pending timer counts as activity."""
+    def is_idle(self, *, timers_count: bool, functions_count: bool = True) -> bool:
+        """Return whether only waiting steps remain. With `timers_count`, a pending timer counts as activity.
+
+        No event reports that the function of an async flow has suspended, so a board that follows events should pass
+        False for `functions_count`, and confirm the result with a view.
+        """
         counts = self.counts
-        if counts["running"] or counts["cancelling"]:
+        if counts["running"] > (0 if functions_count else self.functions) or counts["cancelling"]:
             return False
         if self.paused:
             return not (timers_count and self.paused == MANUAL)  # keep following until it is unpaused
@@ -316,15 +374,17 @@ class Board:
     def _node(self, scope: Line, name: str) -> Node | None:
         if scope.node is not None and scope.node.check is not None and name == scope.node.check.name:
             return scope.node.check
-        block = 0 if scope.node is None else scope.node.action.opens()
-        node = None if block is None else self._block(block).get(name.removesuffix(SUFFIX))
+        if template := self._templates.get(f"{scope.path}/{name}".lstrip("/").removesuffix(SUFFIX)):
+            node: Node | None = template.root.nodes[0]
+        else:
+            block = _opened_block(scope)
+            node = None if block is None else self._block(block).get(name.removesuffix(SUFFIX))
         return node.undo or node if node is not None and name.endswith(SUFFIX) else node
 
-    def _block(self, index: int) -> Mapping[str, Node]:
-        if index not in self._nodes:
-            block = self.plan.blocks[index]
-            self._nodes[index] = {node.name: node for node in (*block.nodes, *block.finals)}
-        return self._nodes[index]
+    def _block(self, block: Block) -> Mapping[str, Node]:
+        if id(block) not in self._nodes:
+            self._nodes[id(block)] = {node.name: node for node in (*block.nodes, *block.finals)}
+        return self._nodes[id(block)]
 
     def rows(self, limit: int) -> list[Row]:
         """Return at most `limit` rows. If not everything fits, prefer failed steps, then active ones."""
@@ -362,6 +422,8 @@ def _visible_lines(scope: Line, limit: int) -> list[Line]:
 def render_row(row: Row, now: int, column: int, *, idle: Idle = (), unicode: bool = True) -> list[Span]:
     """Render a row with its details aligned at `column`. `now` is in Unix milliseconds."""
     indent = "  " * row.depth
+    if row.heading:
+        return [(indent + row.heading, "dim")]
     if row.line is None:
         return [(indent + ("… " if unicode else "... "), "dim"), *styles.status_counts(row.more)]
     line = row.line
@@ -417,11 +479,13 @@ def _details(line: Line, now: int, idle: Idle) -> Iterable[Span]:
         yield (f"attempt {line.attempt}", "dim" if line.status == "succeeded" else "yellow")
     if (where := styles.member_suffix(line.member)) not in ("", line.reason):
         yield (where, "dim")
+    if line.call is not None and line.call.line and line.status != "succeeded":
+        yield (f"at {line.call.line}", "dim")
     if line.progress:
         yield (line.progress, "cyan")
     if line.due_at is not None:
         yield (f"until {formatting.timestamp(line.due_at)}", "yellow")
-    if line.reason and line.status not in ("pending", "ready"):
+    if line.reason and line.status not in ("pending", "ready") and line.reason != DEADLINE:
         yield (
             display_reason(line.reason),
             "yellow" if line.contained or line.status == "queued" else styles.style(line.status),

@@ -23,7 +23,7 @@ MAX_STEPS: Final = 50
 MAX_LINKS: Final = 12
 MAX_WIDTH: Final = 60  # of the path column
 QUIET: Final = frozenset({"ran", "between"})  # activities that do not count as waiting
-NOTABLE_CAUSES: Final = frozenset({"retry", "lost", "answer", "undone"})  # causes reported even for successful steps
+NOTABLE_CAUSES: Final = frozenset({"retry", "lost", "answer", "undone", "flow"})  # reported even for successful steps
 
 
 def _run_lines(view: RunView) -> Iterator[list[Span]]:
@@ -47,6 +47,7 @@ def _state(view: RunView, step: StepView, link: str = " ") -> list[Span]:
         (link, ""),
         (formatting.status_phrase(condition), styles.style(styles.display_status(condition))),
         (f": {display_reason(reason)}" if reason else "", ""),
+        (f"  at {step.call.line}" if step.call is not None and step.call.line else "", "dim"),
         (
             "  " + styles.member_suffix(step.member) if styles.member_suffix(step.member) not in ("", reason) else "",
             "dim",
@@ -54,11 +55,11 @@ def _state(view: RunView, step: StepView, link: str = " ") -> list[Span]:
     ]
 
 
-def _need(needed: StepView) -> list[Span]:
+def _need(needed: StepView, verb: str) -> list[Span]:
     reason = needed.reason or (error_title(needed.error) if needed.error is not None else "")
     return [
-        ("  needs ", "dim"),
-        (needed.node, ""),
+        (f"  {verb} ", "dim"),
+        (needed.path.rpartition("/")[2], ""),
         (", which ", ""),
         (formatting.status_phrase(needed.status), styles.style(needed.status)),
         (f": {display_reason(reason)}" if reason and needed.status != "succeeded" else "", ""),
@@ -144,7 +145,7 @@ def step_explanation_lines(report: StepExplanation) -> Iterator[list[Span]]:
         if not (cause.code == "need" and cause.steps) and cause.text != step.reason:  # dependencies are listed below
             yield _cause(cause)
     for needed in report.tree.needs(step):
-        yield _need(needed)
+        yield _need(needed, "needs" if step.call is None else "follows")
     yield from map(_cause, report.upstream)
     if step.rounds is not None:
         yield from _loop_lines(report)

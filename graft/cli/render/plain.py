@@ -6,7 +6,8 @@
     1.10s  charge       backing off after attempt 1: http.503
 
 Map items and loop iterations are reported only when they finish, and not if skipped. A wide map reports every 10% of
-its progress and each unsuccessful item. `verbose` shows every change.
+its progress and each unsuccessful item. The deadlines of async flows are reported only when they
+expire. `verbose` shows every change.
 """
 
 from __future__ import annotations
@@ -16,17 +17,19 @@ from typing import TYPE_CHECKING
 
 from graft import formatting
 from graft.api.runs import WIDE_MAP, Idle, work_ms
+from graft.app.analysis.outline import has_async_flow
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import BETWEEN_ITERATIONS, FINAL
+from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, FINAL, NOTHING_TO_UNDO
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepProgress
 
 QUIET = frozenset({"pending", "ready", "queued"})
 COLUMN, MAX_COLUMN = 24, 40  # initial and maximum width of the name column
+CALL_COLUMN = 16  # its least width for an async flow, whose steps are not known yet
 
 
 class PlainLines:
@@ -42,7 +45,8 @@ class PlainLines:
         self._verbose = verbose
         self._tenths: dict[str, int] = {}  # the last decile reported for each wide map
         names = [node.name + "[0]" * len(node.layers) for node in board.plan.root.nodes[:200]]
-        self._column = min(COLUMN, max(map(len, [run_id, *names])))
+        widest = max(map(len, [run_id, *names]))
+        self._column = min(COLUMN, max(widest, CALL_COLUMN) if has_async_flow(board.plan) else widest)
 
     def event(self, event: EventView, line: Line) -> None:
         parent = line.parent
@@ -77,9 +81,11 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     what = event.what
     if event.path == "" and what in FINAL:  # shown in the summary
         return None
-    if not verbose and _is_minor(event):
+    if not verbose and _is_minor(event, line):
         return None
     spans: list[Span] = [(formatting.status_label(what), styles.style(what))]
+    if event.reason == CANCELLED_BY_FLOW or (what == "succeeded" and line.is_deadline):
+        return [(event.reason, styles.style("cancelled"))]
     if what in FINAL and what != "skipped" and line.started_at is not None:
         spans.append((f" in {formatting.duration(work_ms(line.started_at, event.at, what, idle))}", "dim"))
     if what == "backing_off" and event.attempt:
@@ -91,8 +97,12 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     return spans
 
 
-def _is_minor(event: EventView) -> bool:
+def _is_minor(event: EventView, line: Line) -> bool:
+    if event.reason.startswith(AWAITING) or (line.is_deadline and event.what != "succeeded"):
+        return True
     if (event.what in QUIET and not event.reason) or event.reason == BETWEEN_ITERATIONS:
+        return True
+    if event.reason == NOTHING_TO_UNDO and line.node is None:  # a called flow, which might have had something
         return True
     in_map = "[" in event.path
     return (event.what == "running" and (in_map or event.attempt > 1)) or (event.what == "skipped" and in_map)

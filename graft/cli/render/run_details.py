@@ -1,6 +1,6 @@
 """Rendering of a run for `graft show`.
 
-Loops and large maps list only their active and failed children.
+Loops and large maps list only their active and failed children, and long async flows also their latest calls.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from graft import formatting
 from graft.api.bundles import split_base
 from graft.api.json_records import OMITTED, TIMESTAMPS
 from graft.app.analysis.failures import fatal_errors
+from graft.app.analysis.inspection.nurseries import NURSERY, Nursery, nest
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, Row, label_of, render_row
 from graft.cli.render.plans import format_params
@@ -51,6 +52,9 @@ def tree_rows(root: Line, *, everything: bool = False) -> Iterator[Row]:
 
 def _child_rows(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
     lines = list(scope.children.values())
+    if any(line.call is not None for line in lines):
+        yield from _call_rows(scope, depth, everything)
+        return
     if everything or scope.layer is None or (scope.is_map and sum(scope.counts.values()) <= SMALL_MAP):
         yield from (Row(depth, line) for line in lines)
         if (earlier := sum(scope.counts.values()) - len(lines)) > 0:
@@ -67,6 +71,29 @@ def _child_rows(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
         hidden["pending"] += (scope.total or 0) - sum(scope.counts.values())  # items not yet created
     if more := tuple((status, number) for status, number in hidden.items() if number > 0):
         yield Row(depth, None, more)
+
+
+def _call_rows(scope: Line, depth: int, everything: bool) -> Iterator[Row]:
+    """Yield the rows of an async flow: its latest calls, and some earlier ones that are active or failed."""
+    lines = list(scope.children.values())
+    earlier = [] if everything else [line for line in lines if line.call is not None][:-MAX_ITEMS]
+    active, failed = ([line for line in earlier if line.status in statuses] for statuses in (ACTIVE, BAD))
+    hidden = set(earlier) - {*active[:MAX_ITEMS], *failed[-MAX_ITEMS:]}
+    more = Counter(map(_counted_as, hidden)) + Counter(succeeded=sum(scope.counts.values()) - len(lines))
+    top = nest(scope.path, (line for line in lines if line not in hidden))
+    yield from _nursery_rows(top.members[:1], depth)  # the function
+    if more:
+        yield Row(depth, None, tuple(more.items()))
+    yield from _nursery_rows(top.members[1:], depth)
+
+
+def _nursery_rows(members: Sequence[Line | Nursery[Line]], depth: int) -> Iterator[Row]:
+    for member in members:
+        if isinstance(member, Nursery):
+            yield Row(depth, None, heading=f"{NURSERY} at {member.line}")
+            yield from _nursery_rows(member.members, depth + 1)
+        else:
+            yield Row(depth, member)
 
 
 def _counted_as(line: Line) -> str:

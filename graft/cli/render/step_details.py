@@ -101,6 +101,8 @@ def _head(step: StepView, condition: str, *, unicode: bool) -> Iterator[list[Spa
     if where := styles.member_suffix(step.member):
         spans.append((f" {where}", ""))
     yield [*spans, (f"  {step.kind}", "dim")]
+    if step.call is not None and step.call.line:
+        yield [(f"  called at {step.call.line}", "dim")]
     if step.reason:
         yield [("  " + display_reason(step.reason), "")]
     if step.due_at is not None:

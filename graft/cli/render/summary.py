@@ -17,7 +17,7 @@ from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import walk_steps
 from graft.api.runs import work_ms
-from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
+from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, origins, tolerated_errors
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
 from graft.app.analysis.step_details import GROUP_LINES, failed_attempt_tail
@@ -33,7 +33,7 @@ from graft.formatting import join_names, truncate
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
-from graft.statuses import ANSWERS, APPROVAL, BAD, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL
+from graft.statuses import ANSWERS, APPROVAL, BAD, DEADLINE, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -53,7 +53,7 @@ async def fetch_log_tails(source: RunReader, view: RunView, verbosity: Verbosity
     tails: Tails = {}
     for error, _ in _shown_errors(view, verbosity)[:MAX_ERRORS]:
         with suppress(GraftError, OSError):
-            tails[error] = await failed_attempt_tail(source, view, error, _tail_lines(verbosity))
+            tails[error] = await failed_attempt_tail(source, view, next(origins(error)), _tail_lines(verbosity))
     return tails
 
 
@@ -95,7 +95,7 @@ def print_summary(
             mark = [("  (tolerated)", "dim")] if is_tolerated and not number else []
             note(styles.paint_line([*line, *mark], paint))
         if verbosity.logs != NONE and tail:
-            _print_tail(error, tail, bar, columns, verbosity)
+            _print_tail(next(origins(error)), tail, bar, columns, verbosity)
         if verbosity.in_groups:
             note(annotation(error, is_tolerated=is_tolerated))
     hidden = len(errors) - MAX_ERRORS
@@ -159,7 +159,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     """Return suggested next commands as (command, description) pairs."""
     run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
-        paths = [error.node for error in fatal_errors(view) if error.node]
+        paths = [origin.node for error in fatal_errors(view) for origin in origins(error) if origin.node]
         step = f" {quote(paths[0])}" if len(paths) == 1 else ""
         logs = [(f"graft logs {run}{step}{flags}", "show the full log")] if may_have_logs(view) else []
         retry = (f"graft retry {run}{flags}", "retry the failed steps")
@@ -188,7 +188,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if code == exit_codes.CANCELLED:
         return [(f"graft retry {run}{flags}", "rerun the cancelled steps")]
     if code == exit_codes.WAITING:
-        waiting = [step for step in walk_steps(view.steps) if step.status == "waiting"]
+        waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and not _is_passive(step)]
         stranded = [step for step in waiting if is_unplaceable(step)]
         commands = [
             (f"graft show {run}{flags}", "show what it is waiting for"),
@@ -208,6 +208,11 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def _is_passive(step: StepView) -> bool:
+    """Return whether a waiting step is an async flow's function or deadline, which only accompany its other waits."""
+    return step.is_suspended or step.reason == DEADLINE
 
 
 def _response_commands(waiting: Sequence[StepView], run: str, flags: str) -> Iterator[tuple[str, str]]:
@@ -232,9 +237,12 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
         yield [(f"  waiting for {held}", "yellow")]
     if view.paused and view.reason:
         yield [("  " + display_reason(plain_text(view.reason)), "")]
-    steps = [step for step in walk_steps(view.steps) if step.status in ("waiting", "uncertain")]
+    steps = [
+        step for step in walk_steps(view.steps) if step.status in ("waiting", "uncertain") and not _is_passive(step)
+    ]
     for step in steps[:MAX_WAITS]:
-        yield [("  ", ""), (step.path, "bold"), (f"  {display_reason(step.reason)}", "yellow")]
+        location = [(f"  at {step.call.line}", "dim")] if step.call is not None and step.call.line else []
+        yield [("  ", ""), (step.path, "bold"), (f"  {display_reason(step.reason)}", "yellow"), *location]
         if step.error is not None and step.error.title not in step.reason:
             yield [("    " + display_title(step.error.type, error_title(step.error)), "red")]
     if len(steps) > MAX_WAITS:

@@ -11,26 +11,39 @@ from attrs import asdict
 from msgspec.structs import replace
 
 from graft import formatting
-from graft.api.runs import WIDE_MAP, AddedNodes, EventView, MapView, RunSummary, RunView, StepView
+from graft.api.runs import (
+    SHORT_DEADLINE_MS,
+    WIDE_MAP,
+    AddedNodes,
+    CallView,
+    EventView,
+    MapView,
+    RunSummary,
+    RunView,
+    StepView,
+    Template,
+)
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.secret_params import mask
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened
+from graft.engine.journal import Journal
 from graft.engine.operations.answers import addressee
 from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Run, Scope, Step
 from graft.engine.state import State
 from graft.errors import StoreCorrupt
 from graft.ids import StepKey
 from graft.namespaces import unqualified
-from graft.plan import Node, plan_hash
+from graft.plan import Node, Plan, plan_hash
 from graft.plan.artifacts import is_file
+from graft.plan.calls import EVENTS, MAX_TEXT
 from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
-from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.statuses import DEADLINE, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 from graft.usercode.environments.flow_base import base_directory
 
 _TIE_BREAKS: Final = {
@@ -181,7 +194,8 @@ def run_view(
         queue_reason: Explains why a step is queued.
         around: Read only this step's descendants, ancestors and their sibling nodes, skipping the other items and
             iterations of enclosing maps and loops.
-        brief: In large maps, count the items that succeeded uneventfully instead of reading them.
+        brief: In large maps, count the items that succeeded uneventfully instead of reading them. Do the same with the
+            successful calls of an async flow, except for the latest.
         now: Show approvals and signals that expired by this time (wall ms) as timed out.
     """
     wall = now and now - view.meta().clock_offset
@@ -211,6 +225,7 @@ class TreeBuilder:
         self._view, self._values, self._paths, self._run = view, values, paths, run
         self._queue_reason, self._is_brief, self._wall = queue_reason, is_brief, wall
         self._omitted: dict[int, int] = {}  # by scope
+        self._templates: dict[int, Plan] = {}
         self.scopes: dict[int, Scope] = {}
         self._steps: dict[int, dict[int, Step]] = {}
         self.counts: dict[str, int] = {}
@@ -257,6 +272,8 @@ class TreeBuilder:
         steps = (step for step in self._view.steps_in(self._run.no, no) if not step.earlier)  # newest first
         if self._is_brief and scope.kind == "map" and scope.of == NONE and scope.total > WIDE_MAP:
             steps = self._notable_steps(scope, steps)
+        elif self._is_brief and scope.history is not None:
+            steps = self._notable_calls(scope, steps)
         limit = MAX_ITERATIONS if scope.kind == "loop" else None
         self._steps[no] = {step.ordinal: step for step in islice(steps, limit)}
         return self._steps[no].values()
@@ -278,6 +295,19 @@ class TreeBuilder:
         self._omitted[scope.no] = plain
         if plain:
             self._count("succeeded", plain)
+
+    def _notable_calls(self, scope: Scope, steps: Iterable[Step]) -> Generator[Step]:
+        """Yield the steps of an async flow, given newest first, except for the older successful calls."""
+        assert scope.history is not None
+        calls, omitted = range(scope.history.first, scope.history.end - WIDE_MAP), 0
+        for step in steps:
+            if step.status == "succeeded" and step.ordinal in calls:
+                omitted += 1
+            else:
+                yield step
+        self._omitted[scope.no] = omitted
+        if omitted:
+            self._count("succeeded", omitted)
 
     def add(self, scope: Scope, steps: Iterable[Step]) -> None:
         """Include some steps of a scope, for callers that select the records themselves."""
@@ -309,6 +339,8 @@ class TreeBuilder:
             added=tuple(self.added()),
             upgrades=len(run.previous_plans),
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
+            templates=tuple(Template(key, plan) for key, plan in self._templates.items()),
+            left_out=self._omitted.get(0, 0),
         )
 
     def added(self) -> Iterator[AddedNodes]:
@@ -318,7 +350,7 @@ class TreeBuilder:
                 yield AddedNodes(self._paths.path(self._run.no, no, NONE), self._values.plan_in(scope).plan)
 
     def scope_steps(self, scope: Scope) -> tuple[StepView, ...]:
-        """Return a scope's steps: the body, then undo steps, then `finally`."""
+        """Return a scope's steps: the body, then calls, undo steps and `finally`."""
         steps = {i: step for i, step in self._steps[scope.no].items() if step.reason != NOTHING_TO_UNDO}
         undoing = steps.pop(UNDO, None)
         undo = None if undoing is None else self.scopes.get(undoing.child)
@@ -342,12 +374,23 @@ class TreeBuilder:
             )
             for ordinals in (graph.body, graph.finals)
         ]
-        calls = (
-            self._step(scope, graph.nodes[i], steps[i])
-            for i in sorted(steps)
-            if scope.history and i >= scope.history.first
-        )
+        calls = () if graph.journal is None or scope.of != NONE else self._calls(scope, graph.journal, steps)
         return (*views[0], *calls, *undone, *views[1])
+
+    def _calls(self, scope: Scope, journal: Journal, steps: dict[int, Step]) -> Iterator[StepView]:
+        """Yield the calls of an async flow in order, except for the deadlines that it met."""
+        prefix, ending = self._paths.path(scope.run, scope.no, NONE), _ending_position(scope, journal)
+        prefix += "/" * bool(prefix)
+        for ordinal in dict.fromkeys(journal.order()):
+            step, call = steps.get(ordinal), journal.calls[ordinal].call
+            if step is None or (call.is_timeout and step.status == "cancelled"):
+                continue
+            template = journal.template(ordinal)
+            self._templates[call.template] = template.plan
+            after = tuple(prefix + journal.calls[i].name for i in call.after if i in journal.calls)
+            nurseries = call.nursery.split()[: -1 if len(call.nursery) == MAX_TEXT else None]  # the last may be cut off
+            view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, 0 < ending <= call.cause)
+            yield self._step(scope, template.blocks[0].nodes[0], step, call=view)
 
     def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
         """Describe a node that has no step: pending, or cancelled if its scope has finished."""
@@ -356,7 +399,7 @@ class TreeBuilder:
         self._count(status)
         return StepView(path, node.name, node.kind, status, reason=reason)
 
-    def _step(self, scope: Scope, node: Node, step: Step, item: str = "") -> StepView:
+    def _step(self, scope: Scope, node: Node, step: Step, item: str = "", call: CallView | None = None) -> StepView:
         if _is_expired(step, self._wall):
             reason = f"expired; `on_timeout` applies when the run continues (`graft resume {self._run.id}`)"
             step = replace(step, status="timed_out", reason=reason, ended_wall=step.wake + self._meta.clock_offset)
@@ -384,6 +427,7 @@ class TreeBuilder:
             left_out=self._omitted.get(step.child, 0),
             cost=step.cost,
             placement=describe_placement(step),
+            call=call,
         )
 
     def _due_at(self, step: Step) -> int | None:
@@ -405,6 +449,17 @@ class TreeBuilder:
 
     def _count(self, status: str, number: int = 1) -> None:
         self.counts[status] = self.counts.get(status, 0) + number
+
+
+def _ending_position(scope: Scope, journal: Journal) -> int:
+    """Return the position of the event that failed or cancelled an async flow, or 0."""
+    events = (entry for entry in journal.entries if entry.kind in EVENTS)
+    stops = (position for position, event in enumerate(events, 1) if event.kind == "stop")
+    return (scope.history.failed_at if scope.history else 0) or next(stops, 0)
+
+
+def _is_distant_deadline(view: StateView, step: Step) -> bool:
+    return step.reason == DEADLINE and step.wake + view.meta().clock_offset - step.started_wall > SHORT_DEADLINE_MS
 
 
 def _is_expired(step: Step, wall: int) -> bool:

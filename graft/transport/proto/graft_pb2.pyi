@@ -31,12 +31,14 @@ from graft.transport.proto.records_pb2 import ItemQuery as ItemQuery
 from graft.transport.proto.records_pb2 import EventQuery as EventQuery
 from graft.transport.proto.records_pb2 import SampleQuery as SampleQuery
 from graft.transport.proto.records_pb2 import AssessmentQuery as AssessmentQuery
+from graft.transport.proto.records_pb2 import RetryQuery as RetryQuery
 from graft.transport.proto.records_pb2 import RunOutline as RunOutline
 from graft.transport.proto.records_pb2 import ItemCounts as ItemCounts
 from graft.transport.proto.records_pb2 import ItemSlice as ItemSlice
 from graft.transport.proto.records_pb2 import EventSlice as EventSlice
 from graft.transport.proto.records_pb2 import RunAssessment as RunAssessment
 from graft.transport.proto.records_pb2 import Anomaly as Anomaly
+from graft.transport.proto.records_pb2 import RetryEffect as RetryEffect
 from graft.transport.proto.records_pb2 import LogQuery as LogQuery
 from graft.transport.proto.records_pb2 import LogPosition as LogPosition
 from graft.transport.proto.records_pb2 import LogSlice as LogSlice
@@ -55,6 +57,8 @@ from graft.transport.proto.records_pb2 import FiringView as FiringView
 from graft.transport.proto.records_pb2 import CachedView as CachedView
 from graft.transport.proto.records_pb2 import AuditPage as AuditPage
 from graft.transport.proto.records_pb2 import QuotaView as QuotaView
+from graft.transport.proto.records_pb2 import CallView as CallView
+from graft.transport.proto.records_pb2 import Template as Template
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -460,34 +464,38 @@ class LogSliceRequest(_message.Message):
     def __init__(self, query: _Optional[_Union[_records_pb2.LogQuery, _Mapping]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("read", "outline", "items", "events", "sample", "assessment")
+    __slots__ = ("read", "outline", "items", "events", "sample", "assessment", "retry")
     READ_FIELD_NUMBER: _ClassVar[int]
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
     read: Read
     outline: _records_pb2.OutlineQuery
     items: _records_pb2.ItemQuery
     events: _records_pb2.EventQuery
     sample: _records_pb2.SampleQuery
     assessment: _records_pb2.AssessmentQuery
-    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ...) -> None: ...
+    retry: _records_pb2.RetryQuery
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ...) -> None: ...
 
 class InspectReply(_message.Message):
-    __slots__ = ("outline", "items", "events", "sample", "assessment")
+    __slots__ = ("outline", "items", "events", "sample", "assessment", "retry")
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
     outline: _records_pb2.RunOutline
     items: _records_pb2.ItemSlice
     events: _records_pb2.EventSlice
     sample: _records_pb2.EventSlice
     assessment: _records_pb2.RunAssessment
-    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ...) -> None: ...
+    retry: _records_pb2.RetryEffect
+    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")

@@ -39,7 +39,7 @@ class RunSummary(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +76,8 @@ class RunView(_message.Message):
     HINTED_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     UNREAD_SIGNALS_FIELD_NUMBER: _ClassVar[int]
     IS_LOG_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    TEMPLATES_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -105,7 +107,9 @@ class RunView(_message.Message):
     hinted_outputs: bytes
     unread_signals: _containers.RepeatedScalarFieldContainer[str]
     is_log_empty: bool
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ...) -> None: ...
+    templates: _containers.RepeatedCompositeFieldContainer[Template]
+    left_out: int
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[_Iterable[_Union[Template, _Mapping]]] = ..., left_out: _Optional[int] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -116,7 +120,7 @@ class AddedNodes(_message.Message):
     def __init__(self, path: _Optional[str] = ..., plan: _Optional[bytes] = ...) -> None: ...
 
 class StepView(_message.Message):
-    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement")
+    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -137,6 +141,7 @@ class StepView(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     COST_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
+    CALL_FIELD_NUMBER: _ClassVar[int]
     path: str
     node: str
     kind: str
@@ -157,7 +162,8 @@ class StepView(_message.Message):
     left_out: int
     cost: float
     placement: str
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ...) -> None: ...
+    call: CallView
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies")
@@ -547,6 +553,14 @@ class AssessmentQuery(_message.Message):
     run_id: str
     def __init__(self, run_id: _Optional[str] = ...) -> None: ...
 
+class RetryQuery(_message.Message):
+    __slots__ = ("run_id", "path")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    path: str
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
+
 class RunOutline(_message.Message):
     __slots__ = ("view", "seq", "counts", "collapsed", "is_truncated", "artifacts")
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -627,6 +641,14 @@ class Anomaly(_message.Message):
     message: str
     is_running: bool
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
+
+class RetryEffect(_message.Message):
+    __slots__ = ("rerun", "reopened")
+    RERUN_FIELD_NUMBER: _ClassVar[int]
+    REOPENED_FIELD_NUMBER: _ClassVar[int]
+    rerun: _containers.RepeatedScalarFieldContainer[str]
+    reopened: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested")
@@ -956,3 +978,27 @@ class QuotaView(_message.Message):
     stored_bytes: int
     max_stored_bytes: int
     def __init__(self, namespace: _Optional[str] = ..., active_runs: _Optional[int] = ..., max_active_runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., max_stored_bytes: _Optional[int] = ...) -> None: ...
+
+class CallView(_message.Message):
+    __slots__ = ("template", "line", "nurseries", "after", "arguments", "is_cleanup")
+    TEMPLATE_FIELD_NUMBER: _ClassVar[int]
+    LINE_FIELD_NUMBER: _ClassVar[int]
+    NURSERIES_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENTS_FIELD_NUMBER: _ClassVar[int]
+    IS_CLEANUP_FIELD_NUMBER: _ClassVar[int]
+    template: int
+    line: str
+    nurseries: _containers.RepeatedScalarFieldContainer[str]
+    after: _containers.RepeatedScalarFieldContainer[str]
+    arguments: str
+    is_cleanup: bool
+    def __init__(self, template: _Optional[int] = ..., line: _Optional[str] = ..., nurseries: _Optional[_Iterable[str]] = ..., after: _Optional[_Iterable[str]] = ..., arguments: _Optional[str] = ..., is_cleanup: bool = ...) -> None: ...
+
+class Template(_message.Message):
+    __slots__ = ("key", "plan")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    key: int
+    plan: bytes
+    def __init__(self, key: _Optional[int] = ..., plan: _Optional[bytes] = ...) -> None: ...

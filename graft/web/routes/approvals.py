@@ -21,7 +21,8 @@ class ApprovalForm:
 
 async def get_approval_form(reader: RunReader, run_id: str, path: str) -> ApprovalForm:
     """Describe the fields of the approval at `path`, which need not have started."""
-    node = run_nodes(await reader.get(run_id, around=path, summarize=True)).get(plan_path(path))
+    nodes = run_nodes(await reader.get(run_id, around=path, summarize=True))
+    node = nodes.get(path) or nodes.get(plan_path(path))
     if node is None or not isinstance(node.action, WaitAction) or node.action.signal:
         raise not_found(f"run {run_id} has no approval {path[:200]}")
     return ApprovalForm([param_view(field) for field in node.action.fields])

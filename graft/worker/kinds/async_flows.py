@@ -27,7 +27,7 @@ from graft.async_flows.execution import Diverged, Execution, FlowError, Report
 from graft.errors import StorageError, UsageError
 from graft.ids import StepKey
 from graft.plan.actions import PythonAction
-from graft.plan.calls import JOURNAL, JournalPage, encode_activation
+from graft.plan.calls import JOURNAL, MAX_CAUSES, JournalPage, encode_activation
 from graft.plan.spilled import INLINE_BYTES, spill_fields
 from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
@@ -317,5 +317,5 @@ def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
         failure.detail = f"{frames}\n{TRIO_HINT}"
     steps = {id(origin): origin.error for cause in chain_of(error) if (origin := origin_of(cause)) and origin.error}
     if steps:
-        failure.cause = tuple(steps.values())[:20]
+        failure.cause = tuple(steps.values())[:MAX_CAUSES]
     return failure

@@ -73,6 +73,9 @@ class RunDetail:
 class StepNode:
     """A step in a graph, a timeline or a list of items.
 
+    A graph also has a node of the kind `nursery` for each nursery of an async flow. It is the `parent` of the calls in
+    it, but it is not a step.
+
     Attributes:
         parent: The path of the enclosing step, or "" at the top of the response.
         name: The last part of the path.
@@ -81,6 +84,7 @@ class StepNode:
         status: The display status, which can also be `interrupted`.
         counts: The number of items or iterations by status, in which `failed` includes `timed_out`.
         due_at: When its timer fires.
+        line: For a call of an async flow or a nursery, the source location as `file:number`.
     """
 
     path: str
@@ -99,11 +103,12 @@ class StepNode:
     due_at: int | None
     counts: dict[str, int]
     is_undone: bool
+    line: str
 
 
 @frozen
 class GraphEdge:
-    """A dependency between two steps of the same scope, by path."""
+    """A dependency between two nodes with the same parent, by path."""
 
     source: str
     target: str

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final
+
+from attrs import evolve
 
 from graft.api.inspection import MAX_STEPS, RunOutline
 from graft.api.json_records import walk_steps
 from graft.api.runs import RunView, StepView
-from graft.app.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink
+from graft.app.analysis.inspection.nurseries import NURSERY, Nursery, nest
+from graft.app.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink, StepNode
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.run_tree import is_item
@@ -77,11 +80,47 @@ def run_graph(outline: RunOutline, root: str = "") -> RunGraph:
         tree.require(root)
     steps = [step for step, _ in tree.walk(root)]
     shown = {step.path: step for step in steps[:MAX_STEPS]}
-    edges = (edge for scope in (root, *shown) for edge in _scope_edges(tree, scope))
-    drawn = tuple(islice((edge for edge in edges if edge.source in shown and edge.target in shown), MAX_EDGES))
-    nodes = tuple(tree.describe(step, root) for step in shown.values())
+    nurseries = {
+        scope: nest(scope, [step for step in tree.steps_in(scope) if step.path in shown]) for scope in (root, *shown)
+    }
+    nodes = {node.path: node for node in _nodes(tree, nurseries, nurseries[root], "")}
+    edges = (edge for scope, top in nurseries.items() for edge in (*_scope_edges(tree, scope), *_call_edges(top)))
+    siblings = (edge for edge in edges if _are_siblings(nodes.get(edge.source), nodes.get(edge.target)))
+    drawn = tuple(islice(siblings, MAX_EDGES))
     is_truncated = outline.is_truncated or len(shown) < len(steps) or len(drawn) == MAX_EDGES
-    return RunGraph(tree.view.condition, outline.seq, nodes, drawn, is_truncated)
+    return RunGraph(tree.view.condition, outline.seq, tuple(nodes.values()), drawn, is_truncated)
+
+
+def _are_siblings(source: StepNode | None, target: StepNode | None) -> bool:
+    return source is not None and target is not None and source.parent == target.parent
+
+
+def _nodes(
+    tree: OutlineTree, by_scope: Mapping[str, Nursery[StepView]], nursery: Nursery[StepView], parent: str
+) -> Iterator[StepNode]:
+    """Yield the members of a scope or a nursery, each followed by its own."""
+    for member in nursery.members:
+        if isinstance(member, Nursery):
+            yield _describe_nursery(tree, member, parent)
+            yield from _nodes(tree, by_scope, member, member.path)
+        else:
+            yield evolve(tree.describe(member), parent=parent)
+            yield from _nodes(tree, by_scope, by_scope[member.path], member.path)
+
+
+def _describe_nursery(tree: OutlineTree, nursery: Nursery[StepView], parent: str) -> StepNode:
+    steps, status = list(nursery.steps()), nursery.status
+    started_at = min((step.started_at for step in steps if step.started_at), default=None)
+    ended_at = max(step.ended_at or 0 for step in steps) if status in FINAL else None
+    box = StepView(nursery.path, NURSERY, NURSERY, status, started_at=started_at, ended_at=ended_at)
+    return evolve(tree.describe(box), parent=parent, name=NURSERY, shape="scope", line=nursery.line)
+
+
+def _call_edges(nursery: Nursery[StepView]) -> Iterator[GraphEdge]:
+    yield from (GraphEdge(source, target, "needs") for source, target in nursery.edges)
+    for member in nursery.members:
+        if isinstance(member, Nursery):
+            yield from _call_edges(member)
 
 
 def _scope_edges(tree: OutlineTree, scope: str) -> Iterator[GraphEdge]:
@@ -90,6 +129,7 @@ def _scope_edges(tree: OutlineTree, scope: str) -> Iterator[GraphEdge]:
     yield from edges
     finals = [step.path for step in steps if tree.is_final(step)]
     followed = {edge.source for edge in edges}
+    followed.update(step.path for step in steps if step.call is not None)  # the function outlasts them
     last = [step.path for step in steps if step.path not in followed and step.path not in finals]
     dependent = {edge.target for edge in edges if edge.source in finals}
     yield from (GraphEdge(source, final, "finally") for final in finals if final not in dependent for source in last)
@@ -99,7 +139,7 @@ def _incoming(tree: OutlineTree, step: StepView) -> Iterator[GraphEdge]:
     subject, node = undone_path(step.path), tree.node(step)
     if subject is not None and tree.scope(subject) == tree.scope(step.path):
         yield GraphEdge(subject, step.path, "undo")
-    if node is None:
+    if node is None or step.call is not None:
         return
     for source in tree.needs(step):
         upstream = tree.node(source)

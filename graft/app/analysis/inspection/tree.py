@@ -11,7 +11,7 @@ from graft.api.inspection import MAX_STEPS, OutlineQuery, RunOutline
 from graft.api.protocol import RunReader
 from graft.api.runs import StepView
 from graft.app.analysis.inspection.records import StepNode
-from graft.app.analysis.outline import layer_depth, plan_path, run_nodes
+from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes
 from graft.app.analysis.run_tree import RunTree
 from graft.errors import UnknownRun
 from graft.plan import Node
@@ -70,6 +70,7 @@ class OutlineTree(RunTree):
             due_at=step.due_at,
             counts=self.counts.get(step.path, {}),
             is_undone=undo is not None and self._is_complete(undo),
+            line="" if step.call is None else step.call.line,
         )
 
     def _is_complete(self, undo: StepView) -> bool:
@@ -90,8 +91,9 @@ class _Placeholders:
     def __init__(self, outline: RunOutline) -> None:
         self._nodes, self._remaining = run_nodes(outline.view), MAX_STEPS
         self._members: dict[str, list[Node]] = {}
+        calls = {plan_path(step.path) for step, _ in run_calls(outline.view)}
         for path, node in self._nodes.items():
-            if undone_path(path) is None:
+            if undone_path(path) is None and path not in calls:
                 self._members.setdefault(path.rpartition("/")[0], []).append(node)
 
     def fill(self, step: StepView) -> StepView:

@@ -18,6 +18,7 @@ from graft.cli.read_session import read
 from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
 from graft.plan import Plan
+from graft.plan.calls import is_async
 from graft.plan.validators import without_validators
 
 FORMATS = ("text", "mermaid", "dot", "svg", "json")
@@ -35,7 +36,8 @@ def command(
 ) -> None:
     """Draw the graph of a flow, without running it.
 
-    With --run and no FLOW, draw that run's plan. RUN is an id, an id prefix or `last`.
+    With --run and no FLOW, draw that run's plan, and the calls that its async flows have made. RUN is an id, an id
+    prefix or `last`.
     """
     declared = None if flow is None else compile_flow(flow, resolve_python=False, allow_outside=allow_outside).plan
     text = _render(declared, run, format_ or format_of(output), location)
@@ -52,6 +54,8 @@ def _render(declared: Plan | None, run: str | None, format_: str, location: Loca
     if run is None:
         if declared is None:
             raise UsageError("expected FLOW or --run", hint="graft graph FLOW, or graft graph --run RUN")
+        if is_async(declared.root):
+            note(f"{declared.name} is an async flow: run it, then draw its calls with `graft graph --run RUN`")
         return render_graph(without_validators(declared), format_)
     view = read(location, lambda source: find_run(source, run))
     return render_run(view.plan if declared is None else declared, format_, view)

@@ -10,6 +10,7 @@ import click
 from attrs import evolve
 
 from graft.api import exit_codes
+from graft.app.analysis.outline import has_async_flow
 from graft.app.analysis.recordings import read_recording
 from graft.app.analysis.replay_diff import compare
 from graft.app.analysis.replay_edits import parse_edit, resolve_step_name
@@ -78,7 +79,13 @@ def command(
         raise UsageError("--until and --before are mutually exclusive", hint="a replay stops once")
 
     async def body(source: RunReader) -> RunRecording:
-        return await read_recording(source, await find_run(source, run or "last"))
+        view = await find_run(source, run or "last")
+        if view.templates or has_async_flow(view.plan):
+            raise UsageError(
+                f"run {view.run_id} has an async flow, and `graft replay` does not run Python code",
+                hint=f"`graft events {view.run_id}` shows its history, and `graft sim FLOW` tries other outcomes",
+            )
+        return await read_recording(source, view)
 
     recording = read_or_stale(location, body, stale=stale, quiet=as_json)
     view = recording.view

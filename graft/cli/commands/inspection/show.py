@@ -12,7 +12,7 @@ from graft.api.inspection import RunAssessment
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.protocol import RunReader
 from graft.app.analysis.assessments import assessment_fields, fetch_assessment
-from graft.app.analysis.outline import plan_path, run_nodes
+from graft.app.analysis.outline import node_at, run_nodes
 from graft.app.analysis.step_details import StepDetails, fetch_step_details
 from graft.app.data_directory import find_step
 from graft.app.location import Location
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 @click.command("show")
 @run_argument(required=False)
 @click.argument("step", metavar="[STEP]", required=False, type=StepName())
-@click.option("--all", "everything", is_flag=True, help="Show every item of large maps.")
+@click.option("--all", "everything", is_flag=True, help="Show every item of large maps, and every call.")
 @stale_option
 @click.option("--json", "as_json", is_flag=True, help="Print the run and its steps, or only STEP, as JSON Lines.")
 @location_options
@@ -78,7 +78,7 @@ def may_have_progress(view: RunView) -> bool:
         return False
     nodes = run_nodes(view)
     running = (step for step in walk_steps(view.steps) if step.status == "running" and not step.children)
-    return any(nodes[plan_path(step.path)].heartbeat_ms for step in running)
+    return any(node_at(nodes, step.path).heartbeat_ms for step in running)
 
 
 def show_run(

@@ -21,9 +21,10 @@ from graft.engine.records import NONE, Run, Step
 from graft.engine.state import State
 from graft.engine.steps import GENERATION_BITS
 from graft.interfaces import Counter, Gauge, Histogram
-from graft.member.server.monitoring.spans import ENDS_ATTEMPT, error_type, starts_attempt
+from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error_type, starts_attempt
 from graft.namespaces import namespace_of, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
+from graft.plan.calls import is_function
 from graft.statuses import BAD, FINAL
 
 OTHER: Final = "(other)"  # replaces the label values beyond a limit
@@ -133,10 +134,19 @@ class FlowMetrics(MemberObserver):
                 self._record_error(live.flow, error)
             if kind == "queued":
                 live.queued.setdefault(key, now)
-        elif starts_attempt(event):
+        elif starts_attempt(event) and not self._is_function(batch, event):
             live.started[key] = now
             queued = live.queued.pop(key, None) or self._ready_at(batch, event)
             self._registry.observe(QUEUE_SECONDS, _seconds(queued, now), *live.flow)
+
+    def _is_function(self, batch: Happened, event: HistoryEvent) -> bool:
+        """Return whether a step is the function of an async flow, whose time includes all its waits."""
+        scope = self._host.engine.state.scopes.get((batch.run, event.scope))
+        scope = scope or self._host.view.scope(batch.run, event.scope)
+        if scope is None or scope.history is None or event.ordinal >= scope.history.first:
+            return False
+        node = async_node(self._host.values, batch.run, event)
+        return node is not None and is_function(node)
 
     def _ready_at(self, batch: Happened, event: HistoryEvent) -> int:
         """Estimate when a step was queued, if that happened in the same log entry or under another leader."""
@@ -149,6 +159,7 @@ class FlowMetrics(MemberObserver):
             is_parent = step is not None and step.child != NONE
             if is_parent and not event.attempt:
                 return
+            is_parent |= bool(step and step.error and step.error.cause and self._is_function(batch, event))
             if event.kind in BAD and not is_parent:
                 self._record_error(live.flow, step.error.type if step and step.error else error_type(event))
         self._registry.add(STEPS, 1, *live.flow, event.kind)

@@ -16,8 +16,10 @@ from attrs import define
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened, HistoryEvent
-from graft.engine.records import NONE, Run, digest
+from graft.engine.records import NONE, UNDO, Run, digest
 from graft.namespaces import namespace_of, unqualified
+from graft.plan import Node
+from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import BAD, FINAL, GAVE_UP, LOST_MEMBER, NOT_READY, STATUSES, UNCERTAIN_PREFIX
 
@@ -52,6 +54,13 @@ def error_type(event: HistoryEvent) -> str:
     if match := _ERROR_TYPE.match(event.reason):
         return match[1] or match[2]
     return {"timed_out": "timeout", "waiting": LOST_MEMBER}.get(event.kind, event.kind)
+
+
+def async_node(values: Values, run: int, event: HistoryEvent) -> Node | None:
+    """Return the node of an event's step if that belongs to an async flow, or else None."""
+    scope = values.scope(run, event.scope)
+    graph = values.graph(scope)
+    return None if graph.journal is None or event.ordinal == UNDO else graph.nodes[event.ordinal]
 
 
 @define
@@ -126,7 +135,9 @@ class _SpanBuilder:
 
     def _add_step_event(self, batch: Happened, event: HistoryEvent) -> Iterator[Span]:
         position, is_start = (event.scope, event.ordinal), starts_attempt(event)
-        step = self._steps.get(position) or self._open_step(batch, position)
+        node = async_node(self._values, self._run, event)
+        is_start &= node is None or not is_function(node)  # the history omits most activations of a function
+        step = self._steps.get(position) or self._open_step(batch, position, node)
         if (is_start or event.kind in ENDS_ATTEMPT) and position in self._attempts:
             yield _finish(self._attempts.pop(position), batch.wall, event)
         if is_start:
@@ -139,9 +150,10 @@ class _SpanBuilder:
             step.parent = self._parent(event.scope).id  # a retry may reopen a parent after its child
             yield _finish(self._steps.pop(position), batch.wall, event)
 
-    def _open_step(self, batch: Happened, position: Position) -> Span:
+    def _open_step(self, batch: Happened, position: Position, node: Node | None) -> Span:
         path = self._values.paths.path(self._run, *position)
         name, is_item, _ = path.rpartition("/")[2].partition("[")
+        name = name if node is None else node.name  # without the number of a call
         span = self._steps[position] = Span(
             self._trace,
             span_id(self._trace, "step", batch.index, position),

@@ -64,7 +64,7 @@ class Estimator:
         return None if remaining == UNKNOWN else round(remaining)
 
     def _scope_ms(self, scope: Scope) -> float:
-        if scope.outcome not in ("", "succeeded"):
+        if scope.outcome not in ("", "succeeded") or scope.history is not None:  # the next calls are unknown
             return UNKNOWN
         graph, to_end = self.values.graph(scope), dict[int, float]()
         successors = {i: [target for target, _ in graph.successors[i]] for i in graph.ordinals.values()}

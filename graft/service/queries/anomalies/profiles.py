@@ -12,8 +12,10 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import HistoryEvent
 from graft.engine.graph import level_in
+from graft.engine.journal import FORGOTTEN
 from graft.engine.records import NONE, UNDO, Run, Scope, digest
 from graft.plan.artifacts import stored_bytes
+from graft.plan.calls import is_function
 from graft.plan.codec import encode_action
 from graft.service.queries.anomalies.baselines import SPAN, Extremes, Sample, Series
 from graft.service.queries.inspection.states import Pacer
@@ -32,6 +34,7 @@ class Subject(NamedTuple):
     node: str
     definition: int
     layer: str | None = None
+    is_measured: bool = True
 
     def series(self, kind: str) -> Series:
         return Series(kind, self.node, 0 if kind == ITEM_COUNT else self.definition)
@@ -104,6 +107,8 @@ class RunProfile:
         if ordinal >= len(nodes):  # the step that undoes the scope
             return Subject(parent, 0)
         node = nodes[ordinal]
+        if is_function(node) or node is FORGOTTEN:  # a function's time is that of its calls
+            return Subject(parent, 0, is_measured=False)
         prefix = parent if scope.node == NONE else parent.rpartition("/")[0]
         path, layer = f"{prefix}/{node.name}".lstrip("/"), node.layer(level_in(scope, node))
         if node.action.is_scope:  # its action is a block number, which unrelated edits change
@@ -119,6 +124,8 @@ class RunProfile:
         if event.ordinal >= UNDO or event.kind not in STATUSES or self._is_superseded(step, at):
             return
         scope, subject = self._scope(event.scope), self.subject(*step)
+        if not subject.is_measured:
+            return
         if scope.added:  # the attempt that added these nodes is over, although its step is still running
             self._end_attempt((scope.parent_scope, scope.parent_ordinal), at, self.samples)
         if scope.node == NONE:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from graft.api.inspection import (
+    MAX_CALLS,
     MAX_STEPS,
     EventQuery,
     Inspection,
@@ -16,6 +17,7 @@ from graft.api.inspection import (
     ItemQuery,
     ItemSlice,
     OutlineQuery,
+    RetryQuery,
     RunOutline,
     SampleQuery,
 )
@@ -29,10 +31,11 @@ from graft.plan.undo_blocks import undo_paths
 from graft.service.queries.artifacts import step_artifacts
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
 from graft.service.queries.inspection.items import count_items, find_items, item_step
+from graft.service.queries.inspection.retries import retry_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
 from graft.service.queries.run_views import MAX_HOOKS, TreeBuilder, summary
 from graft.service.queries.waits import WaitInspector
-from graft.statuses import NOTHING_TO_UNDO
+from graft.statuses import FINAL, NOTHING_TO_UNDO
 
 CACHED_COUNTS: Final = 4096  # of finished scopes
 
@@ -59,6 +62,8 @@ class Inspector:
             return await find_events(state, query, pacer)
         if isinstance(query, SampleQuery):
             return await sample_events(state, query.limit, pacer)
+        if isinstance(query, RetryQuery):
+            return retry_effect(state, query.path)
         assert isinstance(query, OutlineQuery | ItemQuery), query
         if query.at is not None:
             state = PastState(self._view, self._values, run)
@@ -90,7 +95,7 @@ class Inspector:
             hooks = tuple(map(self._summarize, self._view.hooks_of(run, MAX_HOOKS)))
             view = evolve(tree.run_view(self._summarize(run)), hooks=hooks)
         artifacts = () if step is None else tuple(step_artifacts(self._view, self._values, paths, step))
-        counts, total = [], Counter(view.counts)
+        counts, total = [], Counter(view.counts) + selection.omitted
         for scope in selection.repeated:
             counts.append(ItemCounts(paths.path(run.no, scope.no, NONE), await self._count(state, scope, pacer)))
             if scope.no in selection.collapsed:
@@ -136,12 +141,14 @@ class _Selection:
     Attributes:
         repeated: The maps and loops.
         collapsed: The numbers of the scopes whose steps were not read.
+        omitted: The number of calls that are left out, by status.
     """
 
     def __init__(self, state: RunState, tree: TreeBuilder, *, with_items: bool) -> None:
         self._state, self._tree, self._with_items, self._run = state, tree, with_items, state.run.no
         self.repeated: list[Scope] = []
         self.collapsed: set[int] = set()
+        self.omitted = Counter[str]()
         self.is_truncated = False
 
     def select(self, path: str) -> Step | None:
@@ -166,10 +173,24 @@ class _Selection:
         while no != NONE:
             scope = self._state.scope(self._run, no)
             if scope.node == NONE:
-                self._tree.add(scope, self._state.steps(scope))
+                self._tree.add(scope, self._steps(scope, ordinal))
             else:
                 self._tree.add(scope, filter(None, [item_step(self._state, scope, ordinal)]))
             no, ordinal = scope.parent_scope, scope.parent_ordinal
+
+    def _steps(self, scope: Scope, named: int = NONE) -> list[Step]:
+        """Return a scope's steps. Of many calls, keep the latest, the unfinished, `named` and what it follows."""
+        steps, journal = list(self._state.steps(scope)), self._state.graph(scope).journal
+        if journal is None or len(steps) <= MAX_CALLS:
+            return steps
+        steps.sort(key=lambda step: step.ordinal)
+        calls = [step for step in steps if step.ordinal in journal.calls]
+        kept = {step.ordinal for step in calls[-MAX_CALLS:]}
+        kept.update([step.ordinal for step in calls if step.status not in FINAL][:MAX_CALLS])
+        kept.update((named, *journal.calls[named].call.after) if named in journal.calls else ())
+        self.is_truncated |= any(step.ordinal not in kept for step in calls)
+        self.omitted.update(step.status for step in calls if step.ordinal not in kept)
+        return [step for step in steps if step.ordinal in kept or step.ordinal not in journal.calls]
 
     def _add_descendants(self, root: int) -> None:
         """Add scopes breadth first, so that the deepest ones are cut off in a large run."""
@@ -180,7 +201,7 @@ class _Selection:
             if scope.node != NONE:
                 self.repeated.append(scope)
             if is_listed and count < MAX_STEPS:
-                steps = list(self._state.steps(scope))
+                steps = self._steps(scope)
             else:
                 steps = list(filter(None, [self._state.step(self._run, scope.no, UNDO)]))
                 self.collapsed.add(scope.no)

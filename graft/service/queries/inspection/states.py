@@ -55,7 +55,7 @@ class RunState:
 
     def __init__(self, view: StateView, values: Values, run: Run) -> None:
         self.view, self.values, self.run = view, values, run
-        self.graph, self.items = values.graph, values.items
+        self.graph, self.items, self.call_name = values.graph, values.items, values.call_name
 
     def resolve(self, path: str) -> tuple[int, int] | None:
         """Return the scope and the ordinal of a step, which may not have started."""
@@ -196,7 +196,9 @@ class PastState(RunState):
         steps, scope = self._steps[no], self.values.scope(self.run.no, no)
         old = {ordinal for ordinal, step in steps.items() if step.generation < self._reopened}
         reset = {ordinal for ordinal in old if steps[ordinal].status != "succeeded"}
-        if scope.kind == "body":
+        if scope.history is not None:  # only later events and the store tell which calls were rewound
+            reset = {ordinal for ordinal in old if not scope.is_call(ordinal)}
+        elif scope.kind == "body":
             graph = self.graph(scope)
             reset |= graph.descendants(set(graph.body) - (old - reset))
         elif scope.kind == "loop":
