@@ -23,9 +23,6 @@ END_CURSOR: Final = 1 << 62
 WIDE_MAP: Final = 100
 """The number of items above which brief views only count a map's successful items."""
 
-SHORT_DEADLINE_MS: Final = 60_000
-"""An async flow with a deadline up to this long counts as running. A longer one only limits its wait for a user."""
-
 BLOCKING_KINDS: Final = ("doubt", "parked")
 """The kinds of inbox items that are failures, and not part of the flow."""
 

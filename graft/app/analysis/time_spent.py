@@ -55,6 +55,9 @@ class TimeSpent:
     def __init__(self, tree: RunTree, links: Iterable[PathLink], events: Iterable[EventView]) -> None:
         self._tree = tree
         paths = {""}.union(*((link.path, *tree.scopes(link.path)) for link in links))
+        functions = (step.path for step in tree.steps.values() if step.kind == "python" and tree.is_function(step))
+        self._functions = {tree.scope(path): path for path in functions}
+        paths.update(self._functions.values())
         self._events: dict[str, list[EventView]] = {path: [] for path in paths}
         self._timestamps: dict[str, list[int]] = {path: [] for path in paths}
         pauses: list[EventView] = []
@@ -88,7 +91,10 @@ class TimeSpent:
     def breakdown(self, link: PathLink) -> dict[str, int]:
         """Return milliseconds per activity. They sum to the length of the link."""
         spent: dict[str, int] = {}
-        for since, until, kind in self._intervals(link.path, link.since, link.until, is_between=link.is_between):
+        function = self._functions.get(link.path) if link.is_between else None  # it runs between calls, or is parked
+        path = function or link.path
+        for since, until, own_kind in self._intervals(path, link.since, link.until, is_between=link.is_between):
+            kind = "between" if function and own_kind == "ended" else own_kind
             for start, end, activity in self._without_pauses(since, until, kind):
                 spent[activity] = spent.get(activity, 0) + end - start
         return spent

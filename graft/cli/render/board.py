@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from graft import formatting
-from graft.api.runs import SHORT_DEADLINE_MS, WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
+from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
 from graft.app.analysis.failures import error_title
 from graft.app.analysis.outline import layer_depth, run_calls
 from graft.cli.render import styles
@@ -33,6 +33,7 @@ from graft.statuses import (
     FINAL,
     INTERRUPTED,
     MANUAL,
+    RESTARTED,
     SLEEPING,
     STATUSES,
     UNPLACEABLE,
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 # Event names that differ from the resulting status.
 STATUS_OF_EVENT: dict[str, str] = {"retrying": "backing_off", "started": "running", "stopping": "cancelling"}
+
+SHORT_DEADLINE_MS = 10_000  # `graft run` waits for a deadline up to this long, even if the flow needs a user
 
 _ITEM = re.compile(r"(.+)\[([^\[\]]*)\]")
 
@@ -193,6 +196,10 @@ class Board:
             self._count_items(event)
         line = self.line(event.path)
         status = STATUS_OF_EVENT.get(event.what, event.what)
+        if event.reason == RESTARTED:
+            self._forget_calls(line)
+        if event.reason == RESTARTED or (status == "ready" and _may_be_function(line)):
+            status = "running"  # no event reports the next activation
         if event.path == "" and event.what in ("paused", "resumed"):
             self._pause(event)
         if event.what == "caught":
@@ -224,6 +231,13 @@ class Board:
         for path in event.others:
             if path not in unknown:
                 self.apply(EventView(event.seq, event.run_id, event.at, path, event.what, "", event.attempt))
+
+    def _forget_calls(self, function: Line) -> None:
+        """Drop the lines of an async flow's calls when it restarts, to bound memory. Only their counts remain."""
+        assert function.parent is not None, "a function is in a scope"
+        for line in [line for line in function.parent.children.values() if line.status in FINAL]:
+            function.parent.bad.pop(line.path, None)
+            self._forget(line)
 
     def _discard(self, line: Line) -> None:
         """Drop a line and its count."""

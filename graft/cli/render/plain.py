@@ -22,7 +22,7 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, FINAL, NOTHING_TO_UNDO
+from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, FINAL, NOTHING_TO_UNDO, RESTARTED
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepProgress
@@ -84,7 +84,7 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     if not verbose and _is_minor(event, line):
         return None
     spans: list[Span] = [(formatting.status_label(what), styles.style(what))]
-    if event.reason == CANCELLED_BY_FLOW or (what == "succeeded" and line.is_deadline):
+    if event.reason in (CANCELLED_BY_FLOW, RESTARTED) or (what == "succeeded" and line.is_deadline):
         return [(event.reason, styles.style("cancelled"))]
     if what in FINAL and what != "skipped" and line.started_at is not None:
         spans.append((f" in {formatting.duration(work_ms(line.started_at, event.at, what, idle))}", "dim"))

@@ -200,6 +200,8 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
         if parked_steps(view):
             commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
+        if any(map(_has_diverged, waiting)):
+            commands.append((f"graft upgrade {run} --to FLOW{flags}", "continue with code that matches its history"))
         if not waiting or any(step not in stranded and not step.reason.startswith(ANSWERS) for step in waiting):
             commands.append((f"graft resume {run}{flags}", "keep waiting"))
         if stranded:
@@ -208,6 +210,10 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def _has_diverged(step: StepView) -> bool:
+    return step.error is not None and step.error.type == "replay"
 
 
 def _is_passive(step: StepView) -> bool:
@@ -245,6 +251,8 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
         yield [("  ", ""), (step.path, "bold"), (f"  {display_reason(step.reason)}", "yellow"), *location]
         if step.error is not None and step.error.title not in step.reason:
             yield [("    " + display_title(step.error.type, error_title(step.error)), "red")]
+        if step.error is not None and _has_diverged(step):
+            yield from ([("    " + line, "dim")] for line in plain_text(step.error.detail).splitlines())
     if len(steps) > MAX_WAITS:
         yield [(f"  … {len(steps) - MAX_WAITS} more", "dim")]
     if any(map(is_unplaceable, steps)):

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from graft import formatting
 from graft.api.runs import (
-    SHORT_DEADLINE_MS,
     WIDE_MAP,
     AddedNodes,
     CallView,
@@ -43,7 +42,7 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
-from graft.statuses import DEADLINE, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 from graft.usercode.environments.flow_base import base_directory
 
 _TIE_BREAKS: Final = {
@@ -456,10 +455,6 @@ def _ending_position(scope: Scope, journal: Journal) -> int:
     events = (entry for entry in journal.entries if entry.kind in EVENTS)
     stops = (position for position, event in enumerate(events, 1) if event.kind == "stop")
     return (scope.history.failed_at if scope.history else 0) or next(stops, 0)
-
-
-def _is_distant_deadline(view: StateView, step: Step) -> bool:
-    return step.reason == DEADLINE and step.wake + view.meta().clock_offset - step.started_wall > SHORT_DEADLINE_MS
 
 
 def _is_expired(step: Step, wall: int) -> bool:

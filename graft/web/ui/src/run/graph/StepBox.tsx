@@ -11,45 +11,60 @@ import { hasItems, type Step } from "../resources";
 export type StepBoxNode = Node<{ step: Step; isOpen: boolean; onToggle?: () => void }>;
 
 const KIND_NAMES: Record<string, string> = { nodes: "group", flow: "sub-flow", run: "shell" };
+/** The reason of an async flow's suspended function starts with this, and continues with its source lines. */
+const AWAITING = "awaiting ";
 
 function caption(step: Step): string {
   if (step.is_undone) return "Undone";
   const total = sum(step.counts);
   if (hasItems(step) && total) return plural(total, step.shape === "map" ? "item" : "iteration");
   const kind = step.role === "body" ? (KIND_NAMES[step.kind] ?? step.kind) : step.role;
-  const state = step.status === "succeeded" ? kind : humanize(step.status);
+  if (step.status === "waiting" && step.reason.startsWith(AWAITING)) return step.reason.slice(AWAITING.length);
+  const state = step.line || (step.status === "succeeded" ? kind : humanize(step.status));
   return step.attempt > 1 ? `${state} · try ${step.attempt}` : state;
 }
 
 export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxNode>) {
   const { href, step: selected } = useRunLocation();
   const containsSelection = !isOpen && [`${step.path}/`, `${step.path}[`].some((prefix) => selected.startsWith(prefix));
+  const label = (
+    <>
+      <span className="row">
+        {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={step.status} />}
+        <strong className="truncate">{step.name}</strong>
+        <AnomalyIcon path={step.path} />
+      </span>
+      <span className="graph-caption row muted">
+        <span className="truncate">{caption(step)}</span>
+        <StepDuration step={step} />
+      </span>
+      {hasItems(step) && sum(step.counts) > 0 && <CountsBar counts={step.counts} />}
+    </>
+  );
   return (
     <div
       className={isOpen ? "graph-box open" : "graph-box"}
-      data-row
+      data-row={step.kind === "nursery" ? undefined : true}
       data-tone={toneOf(step.status)}
       data-status={step.status}
       data-stacked={hasItems(step)}
     >
       <Handle type="target" position={Position.Left} isConnectable={false} />
-      <Link
-        to={href({ step: step.path })}
-        draggable={false}
-        title={step.path}
-        aria-current={selected === step.path || containsSelection}
-      >
-        <span className="row">
-          {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={step.status} />}
-          <strong className="truncate">{step.name}</strong>
-          <AnomalyIcon path={step.path} />
-        </span>
-        <span className="graph-caption row muted">
-          <span className="truncate">{caption(step)}</span>
-          <StepDuration step={step} />
-        </span>
-        {hasItems(step) && sum(step.counts) > 0 && <CountsBar counts={step.counts} />}
-      </Link>
+      {step.kind === "nursery" ? (
+        <div className="graph-label" title={`Nursery at ${step.line}`}>
+          {label}
+        </div>
+      ) : (
+        <Link
+          className="graph-label"
+          to={href({ step: step.path })}
+          draggable={false}
+          title={step.path}
+          aria-current={selected === step.path || containsSelection}
+        >
+          {label}
+        </Link>
+      )}
       {onToggle && (
         <Button
           small

@@ -78,6 +78,7 @@ export function StepOverview({ detail }: Props) {
       <Facts
         items={{
           Action: <code>{detail.summary || step.kind}</code>,
+          "Called at": step.line && <code>{step.line}</code>,
           Item: step.label,
           Items: describeCounts(step.counts),
           Reason: !causes.length && !error && step.reason,
