@@ -39,6 +39,22 @@ def ui(project, browser):
         yield ui
 
 
+def test_the_graph_of_an_async_flow_has_nurseries_and_source_lines(project, ui, page):
+    shutil.copy(Path(__file__).parents[2] / "async_flows" / "shown_flows.py", project / "shop.py")
+    run_flow(project, "shop.py:order", "--id", "pen", "--card", "bad", code=1)
+    ui.open(page, "/run/pen")
+    nursery = page.locator(".graph-box.open").filter(has_text="nursery")
+    expect(nursery).to_contain_text("shop.py:")
+    expect(nursery.get_by_role("link")).to_have_count(0)
+    expect(page.get_by_label("Edge from #1 to reserve")).to_be_attached()
+    check_accessibility(page)
+    node(page, "flow", "Failed").click()
+    expect(page.locator(".run-error .run-error")).to_contain_text("in charge")
+    expect(region(page, "Traceback")).to_contain_text("in order")
+    button(page, "Collapse #1").click()
+    expect(node(page, "quote-2", "Succeeded")).to_have_count(0)
+
+
 def test_the_graph_nests_scopes_collapses_maps_and_zooms(ui, page):
     ui.open(page, "/run/monday")
     expect(node(page, "aggregate", "Succeeded")).to_contain_text("120 items")
