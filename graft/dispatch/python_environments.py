@@ -111,6 +111,9 @@ class PythonEnvironments(Stage):
             attempt.awaited = route
             return Wait(partial(_wait_for_selection, route, route.selected, assignment))
         route.directory = attempt.directory or route.directory
+        if assignment.is_call and not (assignment.workspace.bundle or isinstance(assignment.node.action, PythonAction)):
+            directory = attempt.directory or (caller or self._own or CallerEnvironment.capture()).directory
+            attempt.assignment = _moved_to(assignment, directory) if os.path.isdir(directory) else assignment
         self._apply(route, attempt)
         return None
 
@@ -302,6 +305,15 @@ class PythonEnvironments(Stage):
         if self._own_code is None:
             self._own_code = code
         return self._own_code == code
+
+
+def _moved_to(assignment: Assignment, directory: bytes) -> Assignment:
+    """Resolve a step's relative paths, except those of its secrets, against the directory of the run's Python steps."""
+    secrets = {
+        name: evolve(secret, ref=str(assignment.base / secret.ref)) if secret.source == "file" else secret
+        for name, secret in assignment.secrets.items()
+    }
+    return replace(assignment, base=Path(os.fsdecode(directory)), secrets=secrets)
 
 
 async def _wait_for_selection(route: _Route, selected: trio.Event, assignment: Assignment) -> Outcome | None:

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from attrs import Factory, evolve, frozen
+from attrs import Factory, frozen
 from msgspec.structs import replace
 
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
@@ -54,15 +54,6 @@ CONTINUING: Final = REOPENING | {"resume", "unpause", "cancel"}
 class _Binding:
     environment: CallerEnvironment
     created_at: float = Factory(trio.current_time)
-
-
-def _moved_to(assignment: Assignment, directory: bytes) -> Assignment:
-    """Resolve a step's relative paths, except those of its secrets, against the directory of the run's Python steps."""
-    secrets = {
-        name: evolve(secret, ref=str(assignment.base / secret.ref)) if secret.source == "file" else secret
-        for name, secret in assignment.secrets.items()
-    }
-    return replace(assignment, base=Path(os.fsdecode(directory)), secrets=secrets)
 
 
 class RunEnvironments(Stage, MemberObserver):
@@ -270,13 +261,9 @@ class RunEnvironments(Stage, MemberObserver):
         binding = self._bindings.get(root)
         environment = self._unbound_environment(root) if binding is None else binding.environment
         attempt.caller = None if environment is self.own else environment
-        if not assignment.workspace.is_shared:
-            return None
-        if isinstance(assignment.node.action, PythonAction):
-            attempt.directory = b"" if binding else self._recorded_directory(assignment, environment)
-        elif self._is_call(assignment):
-            directory = binding.environment.directory if binding else self._recorded_directory(assignment, environment)
-            attempt.assignment = _moved_to(assignment, directory) if os.path.isdir(directory) else assignment
+        needs_directory = assignment.is_call or isinstance(assignment.node.action, PythonAction)
+        if binding is None and needs_directory and assignment.workspace.is_shared:
+            attempt.directory = self._recorded_directory(assignment, environment)
         return None
 
     def _recorded_directory(self, assignment: Assignment, environment: CallerEnvironment | None) -> bytes:
@@ -291,14 +278,6 @@ class RunEnvironments(Stage, MemberObserver):
         if not values.plan(assignment.key[0]).blocks[0].is_async:
             return b""
         return os.fsencode(base_directory(values.run(assignment.key[0]).base))
-
-    def _is_call(self, assignment: Assignment) -> bool:
-        """Return whether an async flow has called a step, or the step that it undoes or checks."""
-        values = self._host.values
-        scope = values.scope(*assignment.key[:2])
-        if assignment.is_check:
-            scope = values.scope(scope.run, scope.parent_scope)
-        return values.graph(scope).journal is not None
 
     def _unbound_environment(self, run_id: str) -> CallerEnvironment | None:
         if self.own is None:

@@ -395,7 +395,8 @@ class Session:
         payloads = downloads or Path(self._location.data, FILES)
         async with self._fetches:
             await download_payloads(self._service, view.outputs, payloads)
-        return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), uses_pickle(view.plan))
+        may_unpickle = uses_pickle(view.plan) or is_async(view.plan.root)  # it returns pickles only if a task does
+        return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), may_unpickle)
 
     async def _resume_in_order(self, run_id: str) -> None:
         """Resume a run in the background, so that a burst of waits delays neither other calls nor other results."""

@@ -215,6 +215,7 @@ class Assigner:
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
             flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
             workspace=_workspace(run.base),
+            is_call=graph.is_async or (is_check and bool(scope.template)),
         )
 
     def trial(self, scope: Scope, block: Block, plan: Plan, base: str, lookup: Lookup, token: int) -> Assignment:

@@ -1,0 +1,359 @@
+"""The ways to run an async flow, with real processes, and behaviours 14 and 17 in each."""
+
+import importlib
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+import trio
+
+import graft
+from graft import flow, signal, task
+from tests.library.test_notebooks import cell  # noqa: F401
+from tests.support.forking import graft_command
+from tests.support.waiting import until
+from tests.support.web_cluster import web_cluster
+
+# ruff: noqa: F811
+
+TASKS = """\
+import os
+from decimal import Decimal
+from pathlib import Path
+from graft import task
+
+@task
+def price(x):
+    return int(Path(__file__).with_name("rate.txt").read_text()) * x
+
+@task
+def split(x):
+    return x / 0
+
+@task
+def where():
+    return os.getcwd()
+
+@task
+def write(text):
+    Path("note.txt").write_text(text)
+
+class Opaque:
+    pass
+
+@task(pickle=True)
+def opaque():
+    return Opaque()
+"""
+FLOWS = """\
+from graft import expression, flow, shell, signal
+from way_tasks import *
+
+@flow
+async def order(x: int = 1):
+    first, before = await price(x), await where()
+    await signal("go")
+    directories = {before, await where(), await where(executor="process"), await shell("pwd -P")}
+    return {"total": await split(await price(first)), "directories": sorted(directories)}
+
+@flow(schedules=[{"cron": "@yearly"}])
+async def quick(x: int = 1):
+    return [await price(x), await where() == await shell("pwd -P")]
+
+@flow(triggers=[{"flow": "quick", "params": {"x": expression("trigger.outputs.result[0]")}}])
+async def follower(x: int):
+    return await price(x)
+
+@flow
+async def notes():
+    await write("written")
+    return await shell("cat note.txt")
+
+@flow
+async def exact():
+    return {(1, 2): Decimal("1.10"), "opaque": await opaque()}
+
+@flow
+def dag(x: int = 1):
+    return quick(x)
+"""
+OUTER = """\
+graft = 1
+[nodes.inner]
+flow = "way_flows.py:quick"
+with = { x = 3 }
+[outputs]
+result = "${ inner.out.result }"
+"""
+
+
+class Result(NamedTuple):
+    code: int
+    out: str
+    err: str
+
+    @property
+    def value(self):
+        assert self.code == 0, self.err
+        return json.loads(self.out)["result"]
+
+
+class Shell:
+    """Commands that start in `home`, for the flows in `project`."""
+
+    def __init__(self, root):
+        self.project, self.home, self.options = root / "project", root / "home", ["--data", str(root / "data")]
+        self.project.mkdir()
+        self.home.mkdir()
+        self.restore()
+
+    def restore(self):
+        files = {"way_tasks.py": TASKS, "way_flows.py": FLOWS, "outer.toml": OUTER, "rate.txt": "2"}
+        for name, text in files.items():
+            (self.project / name).write_text(text)
+
+    def edit(self, name, old, new):
+        (self.project / name).write_text((self.project / name).read_text().replace(old, new))
+
+    def flow(self, name):
+        return f"{self.project}/way_flows.py:{name}"
+
+    def __call__(self, *arguments, cwd=None):
+        options = [] if arguments[0] in ("check", "export") else self.options
+        command = [*graft_command(), *arguments, *options]
+        done = subprocess.run(
+            command, cwd=cwd or self.home, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120
+        )
+        return Result(done.returncode, done.stdout, done.stderr)
+
+
+@pytest.fixture
+def sh(tmp_path):
+    return Shell(tmp_path.resolve())
+
+
+def repair(sh):
+    """Fix the run `r`, which has failed in `split`, and return its result."""
+    sh.restore()
+    sh.edit("way_tasks.py", "x / 0", "x / 2")
+    retried = sh("retry", "r", cwd=sh.project)
+    assert retried.code == 1
+    assert "graft upgrade r --to way_flows.py:order" in retried.err
+    sh.edit("way_flows.py", "await price(x), await", "await price(x + 1), await")
+    for flags in (["--plan"], []):
+        refused = sh("upgrade", "r", "--to", sh.flow("order"), *flags)
+        assert refused.code == 2
+        assert "it called price(x=1) at way_flows.py:6; now, it calls price(x=2) at way_flows.py:6" in refused.err
+    sh.edit("way_flows.py", "x + 1", "x")
+    preview = sh("upgrade", "r", "--to", sh.flow("order"), "--plan")
+    assert (preview.code, "replays its history: flow" in preview.err) == (0, True)
+    return sh("upgrade", "r", "--to", sh.flow("order"), cwd=sh.project).value
+
+
+@pytest.mark.slow
+def test_a_local_run_keeps_its_code_and_its_directory_until_it_is_repaired(sh):
+    assert sh("check", sh.flow("order")).code == 0
+    assert not (sh.project / ".graft-tasks").exists()
+    assert sh("run", sh.flow("order"), "--id", "r").code == 3
+    for module in sh.project.glob("*.py"):
+        module.unlink()
+    failed = sh("signal", "r", "go", cwd=sh.project)
+    assert (failed.code, "return x / 0" in failed.err) == (1, True)
+    assert repair(sh) == {"total": 2, "directories": [str(sh.home)]}
+
+
+@pytest.fixture
+def cluster(tmp_path, sh):
+    with web_cluster(tmp_path, settings={"engine.lease": "5s"}) as cluster:
+        sh.options = ["--server", cluster.servers]
+        yield cluster
+
+
+@pytest.mark.slow
+def test_a_run_on_three_members_keeps_its_code_until_it_is_repaired(sh, cluster):
+    assert sh("run", sh.flow("order"), "--id", "r", "--no-wait").code == 3
+    for module in sh.project.iterdir():
+        module.unlink() if module.is_file() else None
+    cluster.kill(trio.run(cluster.leader))
+    assert sh("signal", "r", "go").code in (0, 1)
+    assert "return x / 0" in sh("watch", "r").err
+    result = repair(sh)
+    assert result["total"] == 2
+    assert len({Path(directory).name for directory in result["directories"]}) == 1  # each member's copy of the bundle
+    assert all(Path(directory).parent.name.startswith("shared-") for directory in result["directories"])
+
+
+@pytest.mark.slow
+def test_deployments_schedules_and_triggers_on_three_members(sh, cluster):
+    for name in ("quick", "follower"):
+        assert sh("deploy", sh.flow(name)).code == 0
+    sh.edit("way_tasks.py", "* x", "* 0")
+    run_id = sh("schedule", "trigger", "quick").out.strip()
+    assert graft.get_run(run_id, server=cluster.servers).result() == [2, True]
+
+    async def triggered():
+        async with cluster.client() as client:
+            firings = await until(lambda: firings_of(client))
+            return (await client.wait(firings[0].run_id)).outputs
+
+    async def firings_of(client):
+        return (await client.deployment("follower")).triggers[0].firings
+
+    assert trio.run(triggered) == {"result": 4}
+    assert sh("run", sh.flow("quick"), "--no-bundle").value == [0, True]
+    assert graft.run("quick", {"x": 5}, server=cluster.servers) == [10, True]
+
+
+@pytest.mark.parametrize("flags", [[], pytest.param(["--ephemeral"], marks=pytest.mark.slow)])
+def test_tasks_and_commands_share_the_callers_directory(sh, flags):
+    assert sh("run", sh.flow("notes"), *flags).value == "written"
+    assert (sh.home / "note.txt").exists()
+
+
+@pytest.mark.slow
+def test_other_flows_call_an_async_one(sh):
+    (sh.project / "exported.toml").write_text(sh("export", sh.flow("quick")).out)
+    assert sh("run", str(sh.project / "exported.toml"), "--x", "4").value == [8, True]
+    assert sh("run", str(sh.project / "outer.toml")).value == [6, True]
+    assert sh("run", sh.flow("dag")).value == [2, True]
+
+
+@pytest.mark.slow
+def test_a_local_schedule_and_a_local_deployment_keep_their_code(sh):
+    assert sh("schedule", "add", sh.flow("quick")).code == 0
+    assert sh("deploy", sh.flow("follower")).code == 0
+    sh.edit("way_tasks.py", "* x", "* 0")
+    assert sh("schedule", "trigger", "quick").value == [2, True]
+    assert sh("run", "follower", "--x", "3").value == 6
+
+
+@pytest.mark.parametrize(
+    "executor", [pytest.param("process", marks=pytest.mark.slow), pytest.param("copies", marks=pytest.mark.release)]
+)
+def test_an_executor_runs_the_pinned_code(sh, executor):
+    (sh.project / "graft.toml").write_text('[executors.copies]\ntype = "dask"\nshared_filesystem = false\n')
+    sh.edit("way_tasks.py", "x / 0", "x / 2")
+    assert sh("run", sh.flow("order"), "--id", "r", "--executor", executor).code == 3
+    sh.edit("way_tasks.py", "x / 2", "x / 4")
+    assert sh("signal", "r", "go").code == 0
+    assert graft.get_run("r", data=sh.options[1]).result()["total"] == 2
+
+
+# The library
+
+
+@pytest.fixture
+def flows(sh, monkeypatch):
+    monkeypatch.chdir(sh.home)
+    monkeypatch.syspath_prepend(sh.project)
+    yield importlib.import_module("way_flows")
+    graft.shutdown()
+    del sys.modules["way_flows"], sys.modules["way_tasks"]
+
+
+@pytest.mark.slow
+def test_the_library_returns_exactly_what_the_function_returns(flows):
+    results = [flows.exact(), graft.run(flows.exact, id="r"), graft.get_run("r").result()]
+    results.append(trio.run(graft.arun, flows.exact))
+    for result in results:
+        assert (repr(result[1, 2]), type(result["opaque"])) == ("Decimal('1.10')", flows.Opaque)
+
+
+@pytest.mark.slow
+def test_one_program_runs_two_versions_and_upgrades_by_a_retry(sh, flows):
+    old = graft.start(flows.order)
+    sh.edit("way_tasks.py", "x / 0", "x / 2")
+    new = graft.start(flows.order)
+    for run in (old, new):
+        run.signal("go")
+    assert new.result() == {"total": 2, "directories": [str(sh.home)]}
+    with pytest.raises(graft.RunFailed, match="ZeroDivisionError"):
+        old.result()
+    old.retry()
+    assert old.result() == new.result()
+
+
+@dataclass
+class Quote:
+    total: Decimal
+
+
+class Declined(Exception):
+    pass
+
+
+@task
+def quote(amount):
+    if amount < 0:
+        raise Declined(amount)
+    return Quote(Decimal(amount))
+
+
+@flow
+async def in_a_test():
+    try:
+        await quote(-1)
+    except Declined as error:
+        return error.args, await quote(await signal("amount"))
+
+
+def test_a_flow_of_a_test_module_travels_by_value(sh, monkeypatch):
+    monkeypatch.chdir(sh.home)
+    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: sh.home)
+    try:
+        run = graft.start(in_a_test)
+        run.signal("amount", 3)
+        assert run.result() == ((-1,), Quote(Decimal(3)))
+    finally:
+        graft.shutdown()
+
+
+@pytest.mark.slow
+def test_a_script_runs_its_own_flow(sh):
+    script = sh.project / "script.py"
+    script.write_text(f"{FLOWS}\nif __name__ == '__main__':\n    print(quick(4), dag())")
+    done = subprocess.run([sys.executable, script], cwd=sh.home, capture_output=True, text=True, timeout=120)
+    assert done.stdout == "[8, True] [2, True]\n", done.stderr
+
+
+NOTEBOOK = """
+import graft
+from graft import flow, task
+from dataclasses import dataclass
+RATE = None
+@dataclass
+class Quote:
+    total: int
+class Declined(Exception): pass
+@task
+def load():
+    with open("ran", "a") as file: print("load", file=file)
+    return 5
+@task
+def price(count): return Quote(count * RATE)
+@task
+def decline(): raise Declined
+@flow
+async def child():
+    try:
+        await decline()
+    except Declined:
+        pass
+    return await price(await load())
+@flow
+async def parent(): return await load(), await child()
+"""
+
+
+@pytest.mark.slow
+def test_a_notebook_fixes_a_failed_sub_flow(cell, tmp_path):
+    assert cell(NOTEBOOK) == ""
+    assert "TypeError" in cell("graft.run(parent, id='r')")
+    assert cell("RATE = 2; (run := graft.get_run('r', parent)).retry(); run.result() == (5, Quote(10))") == "True"
+    assert (tmp_path / "ran").read_text().split() == ["load", "load"]
+    assert cell("await graft.arun(parent)") == "(5, Quote(total=10))"
