@@ -49,7 +49,7 @@ from graft.engine.steps import RESTART
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
-from graft.plan.calls import is_async
+from graft.plan.calls import is_async, is_function
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
@@ -589,8 +589,9 @@ class Runs(RunReader):
 
 
 def has_cache(plan: Plan) -> bool:
-    """Return whether any node of the plan uses the cache."""
-    return any(node.cache is not None for block in plan.blocks for node in (*block.nodes, *block.finals))
+    """Return whether any node of the plan uses the cache, or may call a step that does."""
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    return any(node.cache is not None or is_function(node) for node in nodes)
 
 
 def _split_results(plan: Plan, given: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:

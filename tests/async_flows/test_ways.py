@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import os
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -14,8 +15,13 @@ import trio
 
 import graft
 from graft import flow, signal, task
+from graft.app.flows.loading import compile_flow
+from graft.client import Client
+from tests.environments.test_commands import Project, header
 from tests.library.test_notebooks import cell  # noqa: F401
+from tests.server.harness import Field
 from tests.support.forking import graft_command
+from tests.support.plugins import install_plugins
 from tests.support.waiting import until
 from tests.support.web_cluster import web_cluster
 
@@ -77,6 +83,14 @@ async def notes():
 @flow
 async def exact():
     return {(1, 2): Decimal("1.10"), "opaque": await opaque()}
+
+@flow
+async def cached():
+    return await price(1, cache="1d")
+
+@flow
+async def placed(executor: str):
+    return await where(executor=executor)
 
 @flow
 def dag(x: int = 1):
@@ -181,7 +195,8 @@ def test_a_run_on_three_members_keeps_its_code_until_it_is_repaired(sh, cluster)
         module.unlink() if module.is_file() else None
     cluster.kill(trio.run(cluster.leader))
     assert sh("signal", "r", "go").code in (0, 1)
-    assert "return x / 0" in sh("watch", "r").err
+    with pytest.raises(graft.RunFailed, match="ZeroDivisionError"):
+        graft.get_run("r", server=cluster.servers).result()
     result = repair(sh)
     assert result["total"] == 2
     assert len({Path(directory).name for directory in result["directories"]}) == 1  # each member's copy of the bundle
@@ -242,6 +257,45 @@ def test_an_executor_runs_the_pinned_code(sh, executor):
     sh.edit("way_tasks.py", "x / 2", "x / 4")
     assert sh("signal", "r", "go").code == 0
     assert graft.get_run("r", data=sh.options[1]).result()["total"] == 2
+
+
+@pytest.mark.slow
+def test_no_cache_applies_to_calls(sh):
+    outputs = [sh("run", sh.flow("cached"), *flags).err for flags in ([], [], ["--no-cache"])]
+    assert ["taken from" in output for output in outputs] == [False, True, False]
+
+
+@pytest.mark.slow
+async def test_a_call_cannot_use_an_executor_that_its_namespace_may_not(sh, tmp_path, monkeypatch):
+    for path in install_plugins(tmp_path / "site").split(os.pathsep):
+        monkeypatch.syspath_prepend(path)
+    settings = {
+        "engine.lease": "120s",
+        "executors.hpc": {"type": "detached"},
+        "namespaces.team": {"executors": ["local"]},
+    }
+    plan = compile_flow(sh.flow("placed")).plan
+    async with (
+        Field(tmp_path, "a").open("a", ["a"], **settings),
+        Client(f"unix:{tmp_path}/a/socket", namespace="team") as client,
+    ):
+        views = [
+            await client.wait(await client.start(plan, {"executor": name}, bundle=sh.project))
+            for name in ("thread", "hpc")
+        ]
+    assert views[0].status == "succeeded"
+    assert "the namespace team may not run steps on the executor `hpc`" in views[1].error.title
+
+
+@pytest.mark.release
+def test_a_run_and_its_upgrade_use_their_declared_environments(tmp_path):
+    project = Project(tmp_path)
+    code = "import graft, steps, tiny\n@graft.task\ndef work(): steps.record()\n@graft.flow\nasync def main():\n"
+    project.write("flow.py", f"{header('tiny==1')}{code}    await work(); 1 / 0")
+    project.graft("run flow.py --id r", 1)
+    project.write("flow.py", f"{header('tiny==2')}{code}    await work(); await work()")
+    project.graft("upgrade r --to flow.py")
+    assert project.seen() == "12"
 
 
 # The library
