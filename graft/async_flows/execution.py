@@ -151,6 +151,14 @@ class PendingCall:
     cancelled_at: int = 0
     waiter: StepWaiter | None = None
     timer: asyncio.TimerHandle | None = None
+    task: Task | None = None  # that has set the timer
+    nursery: str = ""
+    after: tuple[int, ...] = ()
+
+    def locate(self, task: Task | None) -> None:
+        """Note where in the graph a task makes the call."""
+        if task is not None:
+            self.nursery, self.after = task.nursery[:MAX_TEXT], tuple(islice(task.frontier, MAX_EDGES))
 
     def describe(self) -> str:
         assert self.record is not None
@@ -319,6 +327,8 @@ class Execution(FlowLoop):
         elif call.timer is not None and self._timers.pop(id(call.timer), None) is not None:
             self.now = max(self.now, call.timer.when())
             self.schedule(call.timer)
+            if call.task is not None and call.spec == "sleep":
+                call.task.frontier = {call.ordinal: None}
         if call.timer is None and call.record is not None and call.record.sleep_ms and not call.cancelled_at:
             self.now = max(self.now, call.stored.get("until", 0))
 
@@ -419,7 +429,7 @@ class Execution(FlowLoop):
     def release(self) -> None:
         """Let an execution without tasks be freed."""
         assert not self.tasks, "its `finally` blocks would run outside the flow"
-        self._main = self._fatal = None
+        self._main, self._fatal, self.is_draining = None, None, True
         ctypes.pythonapi.Py_DecRef(ctypes.py_object(self))
 
     def abort(self, error: BaseException) -> None:
@@ -499,8 +509,8 @@ class Execution(FlowLoop):
             self._position,
             0 if task is None else task.number,
             call.line[-MAX_TEXT:],
-            "" if task is None else task.nursery[:MAX_TEXT],
-            () if task is None else tuple(islice(task.frontier, MAX_EDGES)),
+            call.nursery,
+            call.after,
             sleep_ms,
             call.timer is not None,
             summary[:MAX_SUMMARY].encode(errors="replace").decode(),
@@ -622,9 +632,9 @@ class Execution(FlowLoop):
     # The event loop's needs
 
     def timer_added(self, handle: asyncio.TimerHandle, is_sleep: bool) -> None:
-        call = PendingCall(
-            "sleep" if is_sleep else "deadline", {"task": self.current_task()}, self.user_line(), timer=handle
-        )
+        name, task = "sleep" if is_sleep else "deadline", self.current_task()
+        call = PendingCall(name, {}, self.user_line(), timer=handle, task=task)
+        call.locate(task)
         self._new_timers.append(call)
 
     def _start_timers(self) -> bool:
@@ -632,7 +642,7 @@ class Execution(FlowLoop):
         timers, self._new_timers, is_due = self._new_timers, [], False
         for call in timers:
             assert call.timer is not None
-            task, seconds = call.stored.pop("task"), call.timer.when() - self.now
+            seconds = call.timer.when() - self.now
             if call.timer.cancelled() or not self.tasks or seconds * 1000 > MAX_DURATION_MS:
                 continue
             if seconds <= 0:
@@ -640,7 +650,7 @@ class Execution(FlowLoop):
                 is_due = True
             else:
                 call.stored["seconds"], self._timers[id(call.timer)] = seconds, call
-                self.start_call(call, task)
+                self.start_call(call, call.task)
         return is_due
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:

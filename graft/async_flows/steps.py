@@ -117,6 +117,7 @@ async def _run_step(execution: Execution, call: PendingCall) -> Any:
             execution.cancel_call(call)
 
     call.waiter = StepWaiter(loop, on_cancel)
+    call.locate(task)
     execution.start_call(call, task)
     outcome = await call.waiter
     if outcome.ordinal:

@@ -119,6 +119,10 @@ class Listeners:
         heap = self._heap(run, signal)
         return heap[0][1] if heap else None
 
+    def peek(self, run: int, signal: str) -> StepKey | None:
+        """Like `first`, for a caller outside the engine: it adds nothing to the index."""
+        return self.first(run, signal) if signal in self._heaps.get(run, ()) else None
+
     def waiting(self, run: int, signal: str) -> list[tuple[int, StepKey]]:
         """Return all waiters in order."""
         return sorted(entry for entry in self._heap(run, signal) if self._is_waiting(*entry))

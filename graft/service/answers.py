@@ -48,9 +48,11 @@ class AnswerValidator:
         check_may_answer(wait, path, by, roles)
         return WaitAnswer(key, None)
 
-    def signal(self, run: Run, name: str, data: Any) -> WaitAnswer:
-        """Validate a signal for any step that waits for it."""
+    def signal(self, run: Run, name: str, data: Any, listener: StepKey | None = None) -> WaitAnswer:
+        """Validate a signal for any step that waits for it. In an async flow, only the `listener` is known."""
         check_signal(self._values.plan(run.no).plan, name, data)
+        if listener is not None:
+            check_data(self._paths.node(self._values.scope(*listener[:2]), listener[2]), name, data)
         return WaitAnswer((run.no, NONE, NONE), msgspec.json.encode(escape_input(data)), name)
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:

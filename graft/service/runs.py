@@ -447,7 +447,8 @@ class Runs(RunReader):
     async def signal(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
         run = self._run(run_id)
-        await self._answer(run, self._answers.signal(run, name, data), id, f"sent {format_attribution(by)}")
+        listener = self._host.engine.state.listeners.peek(run.no, name)
+        await self._answer(run, self._answers.signal(run, name, data, listener), id, f"sent {format_attribution(by)}")
 
     def check_signal(self, run_id: str, path: str, data: Any) -> None:
         """Raise the error for which `answer_signal` would reject a signal without proposing it."""

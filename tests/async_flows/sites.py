@@ -85,7 +85,7 @@ class Site:
         return False
 
     async def end(self, run_id="r"):
-        await until(lambda: self.runs.status(run_id) in FINAL, 600)
+        await until(lambda: self.runs.status(run_id) in FINAL, 120)
         return self.view(run_id)
 
     async def result(self, run_id="r"):
@@ -128,19 +128,22 @@ class Site:
 
     async def result_despite_crashes(self, commands, run_id="r"):
         """Kill the leader whenever `commands()` more commands have changed a run, until the run has finished."""
-        async with trio.open_nursery() as nursery:
-
-            async def watch():
-                await until(lambda: self.cluster.running and self.runs.status(run_id) in FINAL, 3600)
-                self.is_due.set()
-
-            nursery.start_soon(watch)
-            while self.runs.status(run_id) not in FINAL:
-                self.crashes_at, self.is_due = commands(), trio.Event()
-                await self.is_due.wait()
-                self.crashes_at = math.inf
-                await self.crash_leader()
+        while self.runs.status(run_id) not in FINAL:
+            self.crashes_at, self.is_due = commands(), trio.Event()
+            with trio.move_on_after(30) as scope:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._note_end, run_id)
+                    await self.is_due.wait()
+                    nursery.cancel_scope.cancel()
+            live = {path: step.reason for path, step in self.steps(run_id).items() if step.status not in FINAL}
+            assert not scope.cancelled_caught, live
+            self.crashes_at = math.inf
+            await self.crash_leader()
         return await self.end(run_id)
+
+    async def _note_end(self, run_id):
+        await self.runs.wait_end(run_id)
+        self.is_due.set()
 
 
 @asynccontextmanager

@@ -936,4 +936,4 @@ async def test_restart_keeps_signals_and_empties_the_history(site, eviction):
     keys = [call for call in probe.calls if call]
     assert len(keys) == len(set(keys)) == 10
     assert len(site.node.member.host.view.steps_of(1)) == len(site.steps()) == 7
-    assert {"key_of", "key_of-2@3", "pass_through/echo"} <= {event.path for event in await site.runs.events("r")}
+    assert {"key_of", "key_of-2@3", "pass_through/echo"} <= {event.path for event in site.runs.events("r")}

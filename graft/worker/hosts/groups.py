@@ -22,19 +22,23 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from attrs import evolve
 
+from graft.ids import StepKey
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.plan.calls import is_function
 from graft.platform.system import memory_bytes
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:
+    from graft.worker.assignment import Assignment
     from graft.worker.hosts.process import HostedAttempt, HostProcess
 
 GROW_SECONDS: Final = 0.1  # time without a free private host before another one starts
 BYTES_PER_HOST: Final = 128 << 20  # machine memory budgeted per private host
 REPLACE_SECONDS: Final = 3.0  # a host that is unresponsive for this long is replaced
 MAX_FAILED_STARTS: Final = 3
+MAX_COROUTINES: Final = 10_000  # whose host is remembered
 
 Sharing = Literal["general", "shared", "private", "exclusive"]
 
@@ -76,6 +80,7 @@ class HostGroup:
         self.start_error = ""
         self.freed_at = 0.0  # when waiting for a private host was last quicker than starting one
         self._unserved = 0  # waiting tenants that found no host
+        self._coroutines: dict[StepKey, int | None] = {}  # the PID of each function's latest host, oldest first
 
     def tenant_of(self, attempt: HostedAttempt) -> Hashable:
         """Return a value that is equal for the attempts that may be in one host together."""
@@ -135,7 +140,7 @@ class HostGroup:
     # Placement
 
     def placements(self, now: float) -> Iterator[tuple[HostedAttempt, HostProcess]]:
-        """Take waiting attempts, each with the least loaded host that may run it. Tenants are served in order."""
+        """Take waiting attempts, each with a host that may run it. Tenants are served in order."""
         hang_seconds, is_alone = self.settings.hang_seconds, len(self.waiting) == 1
         owned: dict[Hashable, list[HostProcess]] = {}
         for host in self.hosts:
@@ -155,7 +160,18 @@ class HostGroup:
                 attempt = queue.popleft()
                 if not queue:
                     del self.waiting[tenant]
-                yield attempt, min(free, key=_load)
+                yield attempt, self._choose(attempt.assignment, free)
+
+    def _choose(self, assignment: Assignment, free: list[HostProcess]) -> HostProcess:
+        """Return the least loaded host, or for an async flow's function the one that has its coroutine."""
+        if not is_function(assignment.node):
+            return min(free, key=_load)
+        previous = self._coroutines.pop(assignment.key, None)
+        host = next((host for host in free if host.pid == previous), None) or min(free, key=_load)
+        self._coroutines[assignment.key] = host.pid
+        if len(self._coroutines) > MAX_COROUTINES:
+            del self._coroutines[next(iter(self._coroutines))]
+        return host
 
     def _acquire(
         self, tenant: Hashable, hosts: list[HostProcess], idle: list[HostProcess], width: int, now: float

@@ -16,6 +16,8 @@ import traceback
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from itertools import islice
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -37,7 +39,7 @@ from graft.worker.attempt import NO_LOG
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.kinds.functions import load_function
-from graft.worker.logs.tracebacks import log_traceback
+from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
 from graft.worker.python.library_hooks import hook_libraries
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from graft.worker.resources import WorkerResources
 
 MAX_CACHED: Final = 500  # coroutines in a worker
+PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of its journal
 MAX_THREADS: Final = 64
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
 YIELD_VARIABLE: Final = "GRAFT_FLOW_YIELD_SECONDS"
@@ -68,9 +71,10 @@ class FlowHost:
 
     def __init__(self, attempt: RunningAttempt, function: PythonFunction, flow: Any, page: JournalPage) -> None:
         self.attempt: RunningAttempt | None = attempt
-        self.lock = threading.Lock()  # held while the coroutine runs
+        self._lock = threading.Lock()  # held while the coroutine runs
         self.thread_id = 0
         self.unloads = unload_count()  # after another, the coroutine's classes are not those that are decoded
+        self.kept_until = 0.0  # Trio time
         self._function, self._flow = function, flow
         self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
         self.step.is_called = True
@@ -90,7 +94,9 @@ class FlowHost:
         return self.attempt
 
     def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
-        with self.lock:
+        with self._lock:
+            if self.execution.is_draining:  # the attempt was cancelled before this thread started
+                raise Stuck
             self.attempt, self.thread_id = attempt, threading.get_ident()
             self._decoders.clear()
             try:
@@ -100,8 +106,17 @@ class FlowHost:
                 self._decoders.clear()
 
     def close(self) -> None:
-        with self.lock:
+        with self._lock:
             self.execution.close()
+
+    def try_close(self) -> bool:
+        """Close it if that neither blocks nor runs user code."""
+        if not self._lock.acquire(blocking=False):
+            return False
+        if is_finished := not self.execution.tasks:
+            self.execution.release()
+        self._lock.release()
+        return is_finished
 
     # Services
 
@@ -178,18 +193,19 @@ class FlowHosts:
             return None
         return host
 
-    def put(self, key: tuple[str, StepKey], host: FlowHost) -> None:
+    def put(self, key: tuple[str, StepKey], host: FlowHost, *, needs_page: bool = False) -> None:
+        """Cache a coroutine. One that is replaying is kept beyond the limit, or replays could evict each other forever."""
         if (other := self._hosts.pop(key, None)) is not None:  # from a stale attempt
             self.discard(other)
-        self._hosts[key] = host
-        if len(self._hosts) > MAX_CACHED:
-            self.discard(self._hosts.pop(next(iter(self._hosts))))
+        self._hosts[key], now = host, trio.current_time()
+        host.kept_until = now + PAGE_SECONDS * needs_page
+        evictable = (key for key, other in self._hosts.items() if other.kept_until <= now)
+        for evicted in list(islice(evictable, max(0, len(self._hosts) - MAX_CACHED))):
+            self.discard(self._hosts.pop(evicted))
 
     def discard(self, host: FlowHost) -> None:
-        if host.execution.tasks or host.lock.locked():
+        if not host.try_close():
             self._background.start_soon(self._close, host)
-        else:
-            host.execution.release()
 
     async def _close(self, host: FlowHost) -> None:
         with trio.move_on_after(yield_seconds()):
@@ -240,7 +256,7 @@ async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outco
             raise StepFailure("replay", error.message, error.hint or "") from None
         raise
     if report.status == "suspended":
-        hosts.put(key, host)
+        hosts.put(key, host, needs_page=report.activation.needs_page)
         return Outcome("suspended", adds=encode_activation(report.activation))
     hosts.discard(host)
     return await final_outcome(attempt, host, report)
@@ -298,10 +314,21 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
                 raise
             return Outcome("failed", error=attempt.record(failure), adds=activation)
     if not isinstance(error, FlowError):
+        for raised in chain_of(error):
+            _end_at_user_code(raised.__traceback__)
         log_traceback(attempt.log, error, attempt.redactor)
     stored = attempt.redact_result(store_exception(error))
     value_or_none = stored if len(stored) <= INLINE_BYTES and not isinstance(error, FlowError) else None
     return Outcome("failed", value_or_none, attempt.record(_failure(attempt, error)), adds=activation)
+
+
+def _end_at_user_code(entry: TracebackType | None) -> None:
+    """Cut off the frames in which Graft raised a step's exception."""
+    last = None
+    while entry is not None:
+        last, entry = last if is_runtime_frame(entry.tb_frame) else entry, entry.tb_next
+    if last is not None:
+        last.tb_next = None
 
 
 def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
