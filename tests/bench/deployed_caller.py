@@ -1,6 +1,7 @@
-"""The calling program of `bench_deployed`: `deployed_caller.py graft|dbos [SERVERS]`, in the workload's directory.
+"""The calling program of benchmarks: `deployed_caller.py graft|dbos|park [SERVERS]`, in the workload's directory.
 
 For each input line `FLOW COUNT`, it runs the flow COUNT times concurrently, checks the results, and prints the seconds.
+With `park`, it leaves each run once that waits for the signal `go`.
 It uses only public interfaces, so that earlier releases can run it.
 """
 
@@ -10,7 +11,7 @@ import sys
 import time
 from importlib import import_module
 
-STEPS = {"waiting": 3, "noop": 5}
+STEPS = {"waiting": 3, "noop": 5, "loop": 1000, "fan": 1000, "longest": 50_000}
 
 
 def graft_runner(servers=None):
@@ -31,15 +32,30 @@ def dbos_runner():
     return lambda flow, number: getattr(workload, flow)(number)
 
 
+def park_runner():
+    import graft
+
+    workload, starting = import_module("workload"), asyncio.Semaphore(100)
+
+    async def park(flow, number):
+        async with starting:
+            run = await graft.astart(getattr(workload, flow), {"number": number})
+            async for event in run.events(follow=True):
+                if event.path == "go":
+                    return number
+
+    return park
+
+
 async def main(system, *arguments):
-    run = {"graft": graft_runner, "dbos": dbos_runner}[system](*arguments)
+    run = {"graft": graft_runner, "dbos": dbos_runner, "park": park_runner}[system](*arguments)
     while line := await asyncio.to_thread(sys.stdin.readline):
         flow, count = line.split()
         numbers = range(int(count))
         started_at = time.perf_counter()
         results = await asyncio.gather(*(run(flow, number) for number in numbers))
         seconds = time.perf_counter() - started_at
-        assert results == [number + STEPS[flow] for number in numbers], results
+        assert results == [number + STEPS.get(flow, 0) for number in numbers], results
         print(seconds, flush=True)
 
 
