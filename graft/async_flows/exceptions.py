@@ -74,6 +74,21 @@ def origin_of(error: BaseException) -> Origin | None:
     return vars(error).get(_ORIGIN)
 
 
+def position_of(error: BaseException | None, depth: int = 0) -> int:
+    """Return the position of the event that led to an exception, or 0. A retry continues from there.
+
+    A step that fails in an `except` block counts, and not the error that was being handled.
+    """
+    if error is None or depth > MAX_GROUP:  # user code can make a cycle
+        return 0
+    if (origin := origin_of(error)) is not None and origin.position:
+        return origin.position
+    inner = (
+        [position_of(other, depth + 1) for other in error.exceptions] if isinstance(error, BaseExceptionGroup) else []
+    )
+    return min(filter(None, inner), default=0) or position_of(error.__cause__ or error.__context__, depth + 1)
+
+
 def chain_of(error: BaseException) -> Iterator[BaseException]:
     """Yield an exception, and those that it was raised from or that it groups."""
     errors, seen = [error], {id(error)}
@@ -87,8 +102,7 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
 
 def from_record(error: ErrorRecord) -> StepFailed:
     """Return the exception for a failure that has no Python exception."""
-    leaves = list(error.leaves())
-    error = leaves[0] if len({leaf.type for leaf in leaves}) == 1 else error
+    error = error.representative()
     cls = {"timeout": StepTimedOut, "heartbeat": StepTimedOut, "rejected": Rejected}.get(error.type, StepFailed)
     return cls(error.type, error.title, error.detail, error.node)
 

@@ -34,7 +34,7 @@ from attrs import define
 
 import graft.flow_runtime as flow_runtime
 from graft.async_flows import scopes, steps
-from graft.async_flows.exceptions import StepFailed, chain_of, from_record, origin_of, rebuild_exception, with_origin
+from graft.async_flows.exceptions import StepFailed, from_record, position_of, rebuild_exception, with_origin
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import FlowLoop, StepWaiter, Task
 from graft.errors import GraftError
@@ -395,8 +395,7 @@ class Execution(FlowLoop):
         if error is None or restart is not None:
             error = next((task.exception() for task in self.unobserved if not task.is_observed), None)
         if error is not None:
-            origins = (origin.position for cause in chain_of(error) if (origin := origin_of(cause)) and origin.position)
-            return Report("failed", msgspec.structs.replace(activation, failed_at=min(origins, default=0)), error=error)
+            return Report("failed", msgspec.structs.replace(activation, failed_at=position_of(error)), error=error)
         if self._root.cancelled_caught:
             return Report("cancelled", activation)
         if restart is not None:

@@ -442,7 +442,9 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     ran_on = step.member
     release(s, step)
     _store_artifacts(s, step, command.artifacts)
-    if s.scope_of(step).history is not None and _settle_in_async_flow(s, step, command):
+    if command.status in BAD and getattr(s.node_of(step).action, "role", "task") != "task":
+        s.write("values", value_key(*key_of(step), RAISED), command.value)
+    if s.scope_of(step).history is not None and _settle_activation(s, step, command):
         return None
     graph = decode_added(s, step, command)
     if (
@@ -469,10 +471,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     return None
 
 
-def _settle_in_async_flow(s: State, step: Step, command: AttemptSettled) -> bool:
-    """Store any exception. Return True for an activation that `graft.engine.calls` is going to handle."""
-    if command.status in BAD:
-        s.write("values", value_key(*key_of(step), RAISED), command.value)
+def _settle_activation(s: State, step: Step, command: AttemptSettled) -> bool:
+    """Return True for an activation that `graft.engine.calls` is going to handle."""
     if not is_function(s.node_of(step)):
         return False
     if step.status == "cancelling":

@@ -75,6 +75,11 @@ class ErrorRecord:
         for cause in self.cause:
             yield from cause.leaves()
 
+    def representative(self) -> ErrorRecord:
+        """Return the first of a group's errors if all have the same type, and otherwise the error itself."""
+        leaves = list(self.leaves())
+        return leaves[0] if len({leaf.type for leaf in leaves}) == 1 else self
+
 
 @frozen
 class DeclaredSecret:

@@ -304,7 +304,7 @@ class RunningAttempt:
 
     def _stored_exception(self, failure: StepFailure) -> bytes | None:
         """Return the exception of a task in the form in which its async flow raises it again."""
-        if failure.exception is None or getattr(self.assignment.node.action, "role", "") != "call":
+        if failure.exception is None or getattr(self.assignment.node.action, "role", "task") == "task":
             return None
         from graft.async_flows.exceptions import store_exception
 

@@ -49,6 +49,20 @@ async def test_retry_continues_from_the_failed_call(site, eviction, crash):
     assert site.statuses()["flaky"] == "succeeded"
 
 
+@flow
+async def fallback():
+    try:
+        await decline("visa")
+    except Declined:
+        return await flaky(await echo("invoice"))
+
+
+async def test_retry_continues_inside_an_except_block(local):
+    await local.fail(fallback)
+    await retry(local)
+    assert [await local.result()] == probe.calls
+
+
 async def test_retry_from_a_step_reruns_what_follows_it(local):
     probe.open("fixed")
     token = await local.run(sequence)

@@ -25,7 +25,8 @@ from graft.engine.journal import Entry, Journal
 from graft.engine.records import ARGUMENTS, NONE, RAISED, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
-from graft.plan import Plan, encode
+from graft.plan import Block, Plan, encode
+from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import InvalidAddition
 from graft.plan.calls import (
     JOURNAL,
@@ -111,13 +112,16 @@ class JournalReader:
         return tables
 
     def _exception(self, step: Step) -> Any:
-        """Return the stored exception of a failed task, or of the function of a failed async sub-flow."""
-        if step.error is None or not step.error.type.startswith("python."):
+        """Return the stored exception of a failed task, or of the step that has failed a sub-flow."""
+        error = step.error and step.error.representative()
+        if error is None or not error.type.startswith("python."):
             return None
-        key = (step.run, step.scope, step.ordinal)
-        if step.child != NONE and (child := self._values.scope(step.run, step.child)).history is not None:
-            key = (step.run, child.no, self._values.graph(child).body[-1])
-        data = self._view.get("values", value_key(*key, RAISED))
+        key = (
+            (step.run, step.scope, step.ordinal)
+            if step.child == NONE
+            else self._values.paths.resolve(step.run, error.node)
+        )
+        data = None if key is None else self._view.get("values", value_key(*key, RAISED))
         return None if data is None else decode_stored(data)
 
 
@@ -208,7 +212,7 @@ def _placed(data: bytes, flow: str, directory: str, namespace: str, executor: st
     root, *others = plan.blocks
     if len(root.nodes) != 1 or root.finals or plan.hooks or root.nodes[0].layers or is_function(root.nodes[0]):
         raise ValueError("a template must have one plain node")
-    inner = (evolve(block, directory="/".join(filter(None, (directory, block.directory)))) for block in others)
+    inner = (_nested(block, directory) for block in others)
     plan = Plan(flow, (evolve(root, name=flow, directory=directory), *inner), namespace=namespace)
     plan = with_executor(plan, executor)
     try:
@@ -216,3 +220,14 @@ def _placed(data: bytes, flow: str, directory: str, namespace: str, executor: st
     except Exception as error:  # user code may have corrupted the sending process
         raise ValueError(f"a template is not a valid graph: {error!r}") from None
     return encode(plan)
+
+
+def _nested(block: Block, directory: str) -> Block:
+    """Return a block of a sub-flow, whose tasks store their exceptions for the async flow to catch."""
+    nodes = (
+        evolve(node, action=evolve(node.action, role="nested"))
+        if isinstance(node.action, PythonAction) and node.action.role == "task"
+        else node
+        for node in block.nodes
+    )
+    return evolve(block, nodes=tuple(nodes), directory="/".join(filter(None, (directory, block.directory))))
