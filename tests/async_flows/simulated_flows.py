@@ -1,6 +1,6 @@
 """Async flows for `graft sim`. A comment marks the line that a finding must name."""
 
-# ruff: noqa: DTZ001, DTZ005, ASYNC110
+# ruff: noqa: DTZ001, DTZ005
 
 import asyncio
 import logging
@@ -261,7 +261,7 @@ async def inbox():
 
 @flow
 async def polls():
-    while not await is_ready():
+    while not await is_ready():  # noqa: ASYNC110
         await asyncio.sleep(60)
     return await signal("go")
 

@@ -81,7 +81,7 @@ def test_an_injected_error_reaches_an_except_clause():
 
 
 def test_a_misspelled_step_fails_the_simulation():
-    assert finding_of("misspells_a_step", seeds=2) == "no step is named `chrage`"
+    assert finding_of("misspells_a_step", seeds=2).startswith("no step is named `chrage`")
 
 
 @pytest.mark.slow
@@ -140,7 +140,8 @@ def test_a_simulation_leaves_the_process_as_it_was():
 
 def test_a_task_without_a_usable_result_is_named(project):
     (project / "untyped.py").write_text(
-        "from graft import flow, task\n@task\ndef count(): ...\n@flow\nasync def total():\n    return await count() + 1\n"
+        "from graft import flow, task\n@task\ndef count(): ...\n"
+        "@flow\nasync def total():\n    return await count() + 1\n"
     )
     with pytest.raises(UsageError, match="fails even without faults") as raised:
         simulate("untyped.py").play()

@@ -23,7 +23,8 @@ from graft.errors import InvalidParams, UsageError
 from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.actions import TASK_KINDS, WaitAction
-from graft.plan.sim_settings import Mock, Simulation, mock_table
+from graft.plan.calls import is_function
+from graft.plan.sim_settings import CallResults, Mock, Simulation, mock_table
 from graft.plan.tags import displayed
 from graft.plan.types import Type, optional, problems
 from graft.plan.validators import is_validator, validator_name, without_validators
@@ -81,9 +82,10 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
         raise UsageError(f"the recording is of the flow `{recorded.flow}`, not `{plan.name}`", hint=hint)
     mocks, planned = dict(simulation.mocks), planned_steps(without_validators(plan))
     for name, steps in _by_name(simulation, recorded).items():
-        if name not in planned:
+        if name not in planned and not _is_call(simulation, name):
             continue
-        mock, action, expected = mocks.get(name, Mock()), planned[name].node.action, simulation.results[name]
+        mock, expected = mocks.get(name, Mock()), simulation.results.get(name, "any")
+        action = planned[name].node.action if name in planned else None
         if isinstance(action, WaitAction) and not action.signal:
             expected = ("record", tuple((field.name, optional(field.type)) for field in action.fields))
         results = {
@@ -113,12 +115,14 @@ def recording_notes(plan: Plan, simulation: Simulation, recorded: RecordedMocks)
         name for name, steps in by_name.items() if any(step.result is not UNSET for step in steps.values())
     }
     tasks = {name for name, step in planned.items() if step.node.kind in (*TASK_KINDS, "wait")}
-    tasks -= {name for name in tasks if is_validator(planned[name].node.name)}
+    tasks -= {name for name in tasks if is_validator(planned[name].node.name) or is_function(planned[name].node)}
     params = {f"params.{name}" for name in simulation.params.keys() & recorded.params.keys()}
     notes = {
         "[sim] overrides the recording of": (explicit & by_name.keys()) | params,
         "no result was recorded for": {name for name in tasks - known if not name.endswith((".undo", "/check"))},
-        "the flow does not define the recorded": (by_name.keys() - planned.keys())
+        "the flow does not define the recorded": {
+            name for name in by_name.keys() - planned.keys() if not _is_call(simulation, name)
+        }
         | {f"params.{name}" for name in recorded.params.keys() - {param.name for param in plan.root.params}},
         "the recording does not supply the steps added by": {
             name for name in tasks if planned[name].node.expands and mocks.get(name, Mock()).next is None
@@ -127,6 +131,11 @@ def recording_notes(plan: Plan, simulation: Simulation, recorded: RecordedMocks)
     for text, names in notes.items():
         if names:
             yield f"{text} {join_names(sorted(names))}"
+
+
+def _is_call(simulation: Simulation, name: str) -> bool:
+    """Return whether an async flow may call a step that is not in the plan."""
+    return isinstance(simulation.results, CallResults) and name in simulation.results
 
 
 def _check_results(name: str, expected: Type, results: dict[str, Any]) -> None:

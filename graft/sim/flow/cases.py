@@ -84,6 +84,7 @@ class CaseWorld(FlowWorld):
         self.errors: list[str] = []
         self.error: ErrorRecord | None = None
         self.steps.has_exact_latency = scene.program is not None
+        self.cluster.compares_states = len(scene.cluster.members) > 1
 
     def _on_report(self, process: FlowMember, report: Happened) -> None:
         for scope, ordinal, status, reason, _ in report.events:

@@ -187,6 +187,7 @@ class FlowCluster:
         self.events = 0
         self._starts = Counter[str]()
         self.pending_requests = 0
+        self.compares_states = True  # which takes quadratic time
         self._states: dict[int, int] = {}  # state hash by applied index
         self._reported: dict[int, int] = {}  # last reported index, per run: one entry may change several
         self._reported_at = 0  # the event count at the last report
@@ -237,9 +238,10 @@ class FlowCluster:
             self.listener.lease_renewed(member, int(until * MICRO))
 
     def run_changed(self, process: FlowMember, report: Happened) -> None:
-        applied, state = process.applied, process.orchestrator.engine.state_hash()
-        known = self._states.setdefault(applied, state)
-        assert known == state, f"the state of {process.id} diverged after entry {applied}"
+        if self.compares_states:
+            applied, state = process.applied, process.orchestrator.engine.state_hash()
+            known = self._states.setdefault(applied, state)
+            assert known == state, f"the state of {process.id} diverged after entry {applied}"
         if report.index > self._reported.get(report.run, 0):
             self._reported[report.run], self._reported_at = report.index, self.events
             self._on_report(process, report)

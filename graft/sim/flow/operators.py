@@ -74,7 +74,8 @@ class Operators:
         payload = self._payload(node, action, name)
         if mock.recorded:
             recorded = recorded_value(mock.recorded, path)
-            payload = recorded if action.signal else payload | recorded
+            fields = {field.name for field in action.fields}
+            payload = recorded if action.signal else payload | {key: recorded[key] for key in recorded if key in fields}
         if action.signal:
             answer = AnswerWait(key[0], path, NONE, NONE, action.signal, msgspec.json.encode(payload))
         elif failure:

@@ -88,8 +88,8 @@ REPLAYED: Final = 50
 
 MEMBERS = "abcdefg"
 _ATTEMPT: Final = re.compile(r"(.+)#([1-9][0-9]{0,8})")
-MAX_CALLS: Final = 500  # an async flow that makes more without faults is considered endless
-EXTRA_CALLS: Final = 20  # all that an endless flow gets; others get twice their usual number, and these
+MAX_ROUNDS: Final = 100  # of calls; an async flow that makes more without faults is considered endless
+EXTRA_ROUNDS: Final = 20  # all that an endless flow gets; others get twice their usual number, and these
 BLOCK = 20
 AHEAD = 2  # queued blocks per process
 
@@ -144,13 +144,14 @@ class FlowSimulator:
 
         program = scene.program
         assert program is not None
-        scene, cluster = evolve(scene, max_calls=MAX_CALLS, checks_replay=True), scene.cluster
+        scene, cluster = evolve(scene, max_rounds=MAX_ROUNDS, checks_replay=True), scene.cluster
         if not scene.simulation.real_steps:  # the core tier is faster, and takes the same course
             cluster = evolve(cluster, setup=evolve(cluster.setup, tier=HeapTier))
         probe = run_baseline(evolve(scene, cluster=cluster))
         is_endless = probe.status == "running" and not probe.findings
-        scene = evolve(scene, max_calls=EXTRA_CALLS + (0 if is_endless else 2 * probe.calls))
+        scene = evolve(scene, max_rounds=EXTRA_ROUNDS + (0 if is_endless else 2 * probe.rounds))
         baseline = run_baseline(scene)
+        scene = evolve(scene, racers=baseline.course.steps)
         freezes |= any(node.effect == "once" for node in baseline.coverage.calls.values())
         kinds = tuple(kind for kind in kinds if freezes or kind != FREEZE)
         return cls(scene, kinds, baseline, hash_seeds=HashSeeds(program.importing))
@@ -253,7 +254,9 @@ class FlowSimulator:
             return []
         named = {step for rule in simulation.invariants for _, steps in measure_calls(rule.tree) for step in steps}
         known = program.mentioned_names().union(self.baseline.coverage.ran, *(sweep.coverage.ran for sweep in sweeps))
-        names = named.union(simulation.mocks).difference(simulation.results.keys())
+        names = named.union(name for name, mock in simulation.mocks.items() if not mock.recorded_ms).difference(
+            simulation.results.keys()
+        )
         return sorted(name for name in names if not {name, task_name(name)} & known)
 
     def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
@@ -271,8 +274,8 @@ class FlowSimulator:
         gaps += real_step_gaps(self.scenario, covered)
         gaps += sorted(covered.gaps, key=lambda gap: gap.text)
         if self._has_untested_end():
-            text = f"the flow does not end, so runs were stopped after {EXTRA_CALLS} calls without their final checks"
-            gaps.append(Gap("endless", "", text, "if it should end, set the results that end it in [sim.mock]"))
+            text = f"the flow did not end in {MAX_ROUNDS} rounds of calls, so runs stopped without their final checks"
+            gaps.append(Gap("endless", "", text, "if it should end, set results or params in [sim] that end it sooner"))
         nodes = dict(sorted(covered.calls.items())) | nodes
         return report_coverage(nodes, covered, gaps)
 

@@ -134,7 +134,8 @@ class Scenario:
     slow_us: Mapping[str, int] = Factory(dict)  # the duration of a slow attempt, by step name
     program: Program | None = None  # the code of its async flows, if it has any
     shapes: Mapping[object, StepShape] = Factory(dict)  # of the steps that they have called so far
-    max_calls: float = math.inf  # after which they count as endless, and the simulation stops
+    max_rounds: float = math.inf  # of calls, after which they count as endless and the simulation stops
+    racers: tuple[str, ...] = ()  # the steps that the odd seeds slow down, in turn
     checks_replay: bool = False  # they are replayed and varied, which a unit test does not do
 
 
@@ -206,9 +207,9 @@ class FlowResult:
         outputs: The outputs of the run, or None if it did not succeed.
         world: The public attributes of each model.
         symptoms: The observations on which advice is based.
-        calls: The number of calls that async flows have made, including `restarts`.
+        rounds: The number of times that async flows have made calls or restarted.
         restarts: The number of times that they have restarted.
-        locations: The source line of each of those calls, by path.
+        locations: The source line of each of their calls, by path.
         histories: The histories of those flows, for replays in other processes.
     """
 
@@ -229,7 +230,7 @@ class FlowResult:
     world: Mapping[str, Any]
     coverage: FlowCoverage = Factory(FlowCoverage)
     symptoms: frozenset[Symptom] = frozenset()
-    calls: int = 0
+    rounds: int = 0
     restarts: int = 0
     locations: Mapping[str, str] = Factory(dict)
     histories: tuple[History, ...] = field(default=(), eq=False, repr=False)
@@ -274,6 +275,8 @@ class FlowWorld:
 
             self.steps.functions = FlowFunctions(scenario.program, trial.seed, self, is_checking=scenario.checks_replay)
             self.steps.functions.isolate, self.steps.shapes = self.cluster.tier.isolate, scenario.shapes
+            if scenario.racers and trial.seed % 2:
+                self.steps.functions.slow_step = scenario.racers[trial.seed // 2 % len(scenario.racers)]
         self._active_faults = 0  # triggered but not yet reverted
         self._faults: dict[int, list[Fault]] = {fault.point: [] for fault in trial.faults}
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
@@ -652,8 +655,8 @@ class FlowWorld:
     def _poll(self) -> None:
         """Detect completion or deadlock, and skip idle time."""
         is_busy = self.steps.running or self._regions.active
-        if self.steps.functions is not None and self.steps.functions.calls > self.scenario.max_calls:
-            self._abandon(f"the flow has made more than {self.scenario.max_calls} calls")
+        if self.steps.functions is not None and self.steps.functions.rounds > self.scenario.max_rounds:
+            self._abandon(f"the flow has made more than {self.scenario.max_rounds} rounds of calls")
         if self.is_abandoned:
             return
         if all(run.is_finished for run in self.runs) and not is_busy and not self._has_hooks():
@@ -781,7 +784,7 @@ class FlowWorld:
             symptoms=self._symptoms.collect(effects.all),
             outputs=self._outputs(),
             world=self.steps.world.facts(),
-            calls=0 if functions is None else functions.calls,
+            rounds=0 if functions is None else functions.rounds,
             restarts=0 if functions is None else functions.restarts,
             locations=self.checker.locations,
             histories=() if functions is None else tuple(functions.histories),

@@ -33,7 +33,7 @@ from graft.worker.kinds.async_flows import final_outcome
 
 ALWAYS_REPLAYED: Final = 32  # activations of a history; later ones are replayed at powers of two, and at the end
 SLOW_SECONDS: Final = 10.0  # enough to lose against other mocked steps and against answers
-SLOW_RATES: Final = (400, 150, 40)  # per mille of the steps, in every other seed; a race needs only one slow step
+SLOW_RATE: Final = 50  # per mille of the other steps, in a seed that has a slow one
 NOT_GIVEN: Final[Any] = object()
 _OCCURRENCE: Final = re.compile(r"-(\d+)(?:@\d+)?$")
 _GENERAL_FIX: Final = (
@@ -66,7 +66,9 @@ class FlowFunctions:
     """The coroutines of a simulation. Without `is_checking`, they run as in a unit test: once, and with real clocks.
 
     Attributes:
-        calls: The number of calls so far, including `restarts`.
+        rounds: The number of activations that have made calls or restarted.
+        restarts: The number of restarts.
+        slow_step: The path of the step that is to lose its races, or None if no step may be slow.
         errors: The exception with which each function has failed.
         histories: Those of all functions, if they are checked.
     """
@@ -74,13 +76,13 @@ class FlowFunctions:
     def __init__(self, program: Program, seed: int, observer: FunctionObserver, *, is_checking: bool) -> None:
         self._program, self._seed, self._observer, self._is_checking = program, seed, observer, is_checking
         self.isolate: Callable[[], AbstractContextManager[object]] = nullcontext  # from the tier
-        self.calls = self.restarts = 0
+        self.rounds = self.restarts = 0
+        self.slow_step: str | None = None
         self.errors: dict[StepKey, BaseException] = {}
         self.histories: list[History] = []
         self.variables = ModuleState()
         self._coroutines: dict[StepKey, _Coroutine] = {}
         self._deadlines: list[float] = []
-        self._slow_rate = stream(seed, SLOW).choice(SLOW_RATES) if is_checking and seed % 2 else 0
         self._base = program.base  # of the latest flow, which its tasks are likely to share
 
     def close(self) -> None:
@@ -142,7 +144,7 @@ class FlowFunctions:
         if report.error is not None:
             self.errors[attempt.assignment.key] = report.error
         calls = [new.call for new in report.activation.calls]
-        self.calls += len(calls) + report.activation.restarts
+        self.rounds += bool(calls or report.activation.restarts)
         self.restarts += report.activation.restarts
         self._deadlines += (now + call.sleep_ms / 1000 for call in calls if call.sleep_ms)
         if self._is_checking and not report.activation.needs_page:
@@ -184,9 +186,8 @@ class FlowFunctions:
     def delay_us(self, path: str) -> int:
         """Return how much longer a step takes, so that it loses a race against another step or a timer."""
         rng, now = stream(self._seed, SLOW, path), self._observer.wall_seconds
-        if not rng.chance(self._slow_rate):
+        if self.slow_step is None or not (path == self.slow_step or rng.chance(SLOW_RATE)):
             return 0
-        self._slow_rate = min(SLOW_RATES)
         self._deadlines = [deadline for deadline in self._deadlines if deadline > now]
         seconds = rng.choice([SLOW_SECONDS, *(deadline - now + 1 for deadline in self._deadlines)])
         return int(seconds * 1e6) if self._observer.vary(f"{path}:{SLOW}", f"`{path}` will be slow") else 0
