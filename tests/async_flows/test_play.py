@@ -154,6 +154,28 @@ def test_generated_and_given_results_have_the_annotated_types():
         play(types, mock={"reserve": {"returns": "hold"}})
 
 
+def test_a_typed_signal_is_generated_or_converted():
+    @flow
+    async def receive():
+        return await signal("customer", returns=Customer)
+
+    ann = Customer(name="Ann", scores={7: (0.5, False)})
+    assert play(receive, answers=[Signal("customer", ann)]).result() == ann
+    assert play(receive).result().name == "text"
+
+
+def test_a_real_task_has_a_scratch_directory():
+    @task
+    def write(ctx: graft.Context):
+        return (ctx.scratch / "a").write_text("abc")
+
+    @flow
+    async def writes():
+        return await write()
+
+    assert play(writes, real=True).result() == 3
+
+
 def test_an_endless_flow_runs_until_the_given_time():
     @flow
     async def subscription(month: int = 1):
@@ -268,6 +290,8 @@ def test_a_flow_cannot_swallow_the_errors_of_a_test():
         ({"mock": {charge: "ch_1"}}, "invalid mock for `charge`"),
         ({"mock": {gateway: print}}, "cannot mock"),
         ({"mock": {"charge": {"errors": ["python.Nameless"]}}}, "no exception class is named `Nameless`"),
+        ({"mock": {release: {"latency": "1s"}}, "answers": []}, 'use the key "reserve.undo"'),
+        ({"mock": {"card": print}}, "cannot mock the wait `card`"),
         ({"answers": ["card"]}, "invalid answer"),
         ({"answers": [Signal("card", at="soon")]}, "invalid time"),
     ],

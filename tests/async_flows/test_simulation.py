@@ -15,6 +15,7 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
+from graft.values import Decoder
 
 SOURCE = Path(__file__).with_name("simulated_flows.py")
 ALL_HASH_SEEDS = hash_seeds.HASH_SEEDS
@@ -124,6 +125,23 @@ def test_real_tasks_return_and_raise_their_own_values():
     sweep = simulate("flows.py:with_real_tasks", seeds=3).play(lambda run: outputs.append(run.outputs))
     assert sweep.coverage.real == {"reserve", "charge"}
     assert {"result": 51} in outputs
+
+
+@pytest.mark.slow
+def test_a_recorded_run_supplies_mocks_and_can_be_replayed(project):
+    def graft(*arguments):
+        command = [sys.executable, "-m", "graft", *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert graft("run", "flows.py:child", "--vendor", "north", "--id", "real").returncode == 0
+    assert "matches the recording" in graft("replay", "real").stdout
+    assert graft("sim", "flows.py:child", "--from", "real", "--save-mocks", "mocks.json", "--seed", "0").returncode == 0
+    outputs = []
+    simulation = simulate("flows.py:child", seeds=[0], faults=["crash"], mocks="mocks.json")
+    simulation.play(lambda run: outputs.append(run.outputs))
+    assert Decoder().decode(outputs) == [{"result": {1: 5}}]
+    (project / "runs.jsonl").write_text(graft("runs", "--all", "--workload").stdout)
+    assert "cannot contain async flows" in graft("sim", "--workload", "runs.jsonl").stderr
 
 
 def test_faults_can_be_enumerated():

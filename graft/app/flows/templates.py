@@ -48,7 +48,7 @@ class Recorder(Protocol):
 
     def target_of(self, task: Any) -> str: ...
 
-    def compiled(self, template: Plan, simulation: Simulation) -> None: ...
+    def compiled(self, template: Plan, simulation: Simulation, returns: Any) -> None: ...
 
 
 def template_of(
@@ -152,7 +152,7 @@ def _compile(
     root = evolve(plan.root, nodes=(_with_arguments(plan.root.nodes[0], spec),), outputs=None)
     plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
     if recorder is not None:
-        recorder.compiled(plan, compiled.simulation)
+        recorder.compiled(plan, compiled.simulation, spec.options.get("returns"))
     return plan
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import FunctionType
 from typing import Any, NamedTuple
 
@@ -56,6 +58,7 @@ from graft.worker.failures import StepFailure
 from graft.worker.kinds.functions import bind_arguments, unpack_result
 from graft.worker.python.exceptions import classify_exception, unwrap_group
 from graft.worker.results import encode_result
+from graft.worker.workspace import Workspace
 from graft_dsl.python.steps import FlowFunction, Task
 
 Duration = float | str | timedelta
@@ -170,6 +173,7 @@ class PlayedWorld(CaseWorld):
         *,
         real: bool,
         is_in_process: bool,
+        scratch: str,
     ) -> None:
         super().__init__(evolve(scenario, known=NOTHING_KNOWN if answers is None else self), FlowTrial(0))
         self._program, self._mocks, self._is_real, self._is_in_process = program, mocks, real, is_in_process
@@ -179,6 +183,9 @@ class PlayedWorld(CaseWorld):
         self.calls: list[StepCall] = []
         self.failure: BaseException | None = None
         self.steps.call = self._call
+        self._scratch = scratch
+        if self.steps.functions is not None:
+            self.steps.functions.is_controlled = False
 
     # Answers
 
@@ -226,7 +233,7 @@ class PlayedWorld(CaseWorld):
 
     def _call(self, mocked: MockAttempt) -> Outcome | None:
         """Record an attempt, and return its outcome if a function decides that."""
-        assignment = self._program.locate(mocked.assignment)
+        assignment = replace(self._program.locate(mocked.assignment), workspace=Workspace(os.fsencode(self._scratch)))
         attempt = InlineAttempt(replace(assignment, lookup=mocked.lookup, secrets={}))
         try:
             if isinstance(action := assignment.node.action, PythonAction) and self._is_in_process:
@@ -273,6 +280,9 @@ class PlayedWorld(CaseWorld):
         function = self._program.resolve(node, base)
         mock = self._mock_of(mocked.name, function)
         settings = self.scenario.simulation.mocks.get(mocked.name)
+        name = getattr(function.function, "__name__", "")
+        if settings is None and name not in self.scenario.planned and self._mocks.tables.get(name, {}).keys() - {"returns"}:
+            raise UsageError(f"the mock of `{name}` does not apply to its step", hint=f'use the key "{mocked.name}"')
         is_real = mock is msgspec.UNSET and (
             is_validator(node.name)
             or (settings is not None and settings.real)
@@ -347,6 +357,9 @@ class PlayedWorld(CaseWorld):
         """Raise UsageError if a mock cannot have applied."""
         self.check_name(name, of_function=name not in self._mocks.tables)
         nodes = [planned.node for step, planned in self.scenario.planned.items() if step == name]
+        waits = {known_name(path, self.scenario.simulation.results) for path in self.prompted}
+        if name in waits and callable(self._mocks.results.get(name)):
+            raise UsageError(f"a function cannot mock the wait `{name}`", hint="pass `answers`")
         if any(node.action.is_scope for node in nodes) or name in self._program.sub_flows:
             raise UsageError(f"cannot mock `{name}`, which is a flow or a group", hint="mock the steps inside it")
 
@@ -425,10 +438,11 @@ def play_flow(
         scenario = prepare_case(compiled.plan, compiled.simulation, program)
     else:
         scenario = prepare_case(without_validators(compiled.plan), validated(compiled))
-    world = PlayedWorld(scenario, program, mocks, answers, real=real, is_in_process=is_in_process)
-    if until is not None:
-        world.max_flow_us = _microseconds(until)
-    result = finish_case(world, Expectation())
+    with TemporaryDirectory(prefix="graft-play-") as scratch:
+        world = PlayedWorld(scenario, program, mocks, answers, real=real, is_in_process=is_in_process, scratch=scratch)
+        if until is not None:
+            world.max_flow_us = _microseconds(until)
+        result = finish_case(world, Expectation())
     if world.failure is not None:
         raise world.failure
     for finding in (finding for finding in result.run.findings if finding.rule == "internal"):

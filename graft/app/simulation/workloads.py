@@ -21,6 +21,7 @@ from graft.errors import ExpressionError, PlanError, UsageError
 from graft.member.embedded.engine import SLOTS
 from graft.plan import Plan, decode, encode
 from graft.plan.actions import TASK_KINDS
+from graft.plan.calls import is_async
 from graft.sim.capacity import CapacityResult, CapacitySimulation, WorkloadAttempt, WorkloadRun, WorkloadStep
 from graft.sim.flow.cluster import ClusterSetup
 from graft.statuses import FINAL
@@ -99,6 +100,9 @@ def read_workload(name: str) -> tuple[dict[str, Plan], list[WorkloadRun]]:
                 plans[runs[-1].plan]  # raises KeyError unless the plan came first
         except (KeyError, TypeError, ValueError, PlanError, RecursionError) as error:
             raise UsageError(f"{name}, line {number}: invalid workload: {error}", hint=WORKLOAD_HINT) from None
+    for plan in (plan for plan in plans.values() if any(map(is_async, plan.blocks))):
+        hint = "export the other flows only, with the filters of `graft runs`"
+        raise UsageError(f"{name} has runs of `{plan.name}`, but a workload cannot contain async flows", hint=hint)
     if not runs:
         raise UsageError(f"{name} has no runs", hint=WORKLOAD_HINT)
     return plans, runs

@@ -9,6 +9,7 @@ guess: steps whose inputs changed, and steps that never ran in the recording.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
 from hashlib import blake2b
@@ -188,6 +189,7 @@ def _scene_of(recording: RunRecording) -> Scenario:
     simulation = Simulation(
         params={name: value for name, value in view.params.items() if name not in secret},
         results={name: step.node.returns or "any" for name, step in planned_steps(plan).items()},
+        base=view.flow_base if os.path.isabs(view.flow_base) else ".",  # for the functions of async flows
     )
     setup = ClusterSetup((LOCAL_MEMBER,), recording.slots, view.started_at - BOOTSTRAP_MS)
     scene = prepare_scenario(plan, simulation, setup)

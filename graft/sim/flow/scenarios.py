@@ -131,8 +131,9 @@ def _load_program(
     return program
 
 
-def _add_shapes(shapes: dict[object, StepShape], template: Plan, inferred: Simulation) -> None:
+def _add_shapes(shapes: dict[object, StepShape], template: Plan, inferred: Simulation, example: Any) -> None:
     usage = _typed_usage(template, inferred)
+    usage[template.root.nodes[0].name].prefer(example)
     for name, step in planned_steps(template).items():
         type_ = inferred.results.get(name, "any")
         shapes[shape_key(step.node)] = StepShape(type_, usage.get(name), name in inferred.declared)

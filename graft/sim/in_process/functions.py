@@ -63,9 +63,10 @@ class _Coroutine:
 
 
 class FlowFunctions:
-    """The coroutines of a simulation. Without `is_checking`, they run as in a unit test: once, and with real clocks.
+    """The coroutines of a simulation. Without `is_checking`, they are neither replayed nor varied.
 
     Attributes:
+        is_controlled: Their clocks and random numbers are simulated, and their output is discarded.
         rounds: The number of activations that have made calls or restarted.
         restarts: The number of restarts.
         slow_step: The path of the step that is to lose its races, or None if no step may be slow.
@@ -76,6 +77,7 @@ class FlowFunctions:
     def __init__(self, program: Program, seed: int, observer: FunctionObserver, *, is_checking: bool) -> None:
         self._program, self._seed, self._observer, self._is_checking = program, seed, observer, is_checking
         self.isolate: Callable[[], AbstractContextManager[object]] = nullcontext  # from the tier
+        self.is_controlled = True
         self.rounds = self.restarts = 0
         self.slow_step: str | None = None
         self.errors: dict[StepKey, BaseException] = {}
@@ -137,7 +139,7 @@ class FlowFunctions:
         now = self._observer.wall_seconds
         coroutine.history.extend(page)
         coroutine.readings.now = max(now, coroutine.readings.now)
-        with controlled(self._program, coroutine.readings) if self._is_checking else nullcontext():
+        with controlled(self._program, coroutine.readings) if self.is_controlled else nullcontext():
             report = coroutine.host.activate(attempt, page)
         if isinstance(report.error, KeyboardInterrupt):
             raise report.error

@@ -38,7 +38,7 @@ class Program:
     A function that the compiler has seen is used as it is. So a test may define it anywhere, and patch what it calls.
 
     Attributes:
-        on_template: Called with each template, and with the settings that its compilation has inferred.
+        on_template: Called with each template, the settings that its compilation has inferred, and a result or None.
         modules: The project's modules that the async flows can reach, by name.
         untyped: The mocked tasks that have no return annotation.
         sub_flows: The names of the steps that have run other flows.
@@ -47,7 +47,7 @@ class Program:
     def __init__(self) -> None:
         self.base = Path.cwd()  # of the root flow
         self.importing: Importing = nullcontext
-        self.on_template: Callable[[Plan, Simulation], None] = lambda plan, simulation: None
+        self.on_template: Callable[[Plan, Simulation, Any], None] = lambda plan, simulation, example: None
         self.modules: dict[str, ModuleType] = {}
         self.untyped: dict[str, None] = {}
         self.sub_flows = set[str]()
@@ -62,9 +62,13 @@ class Program:
             target += "_"
         return target
 
-    def compiled(self, template: Plan, simulation: Simulation) -> None:
+    def compiled(self, template: Plan, simulation: Simulation, returns: Any) -> None:
+        """Note a new template. `returns` is that option of its step, which may be a class."""
         self.sub_flows.update(node.name for node in template.root.nodes if node.action.is_scope)
-        self.on_template(template, simulation)
+        example = None
+        with suppress(Exception):  # the type that the compiler has inferred then has to do
+            example = json_form(example_of(returns))
+        self.on_template(template, simulation, example)
 
     def locate(self, assignment: Assignment) -> Assignment:
         """Give an assignment the real directory of its flow. A simulated run has the directory `/`."""
