@@ -260,7 +260,7 @@ def test_new_creates_runnable_flow(graft: Graft, tmp_path: Path, template: str) 
     assert graft("run", "demo").code == 0
 
 
-@pytest.mark.parametrize("template", ["saga", "nightly", "agent"])
+@pytest.mark.parametrize("template", ["async", "saga", "nightly", "agent"])
 def test_new_creates_passing_tests(graft: Graft, template: str) -> None:
     made = graft("new", "demo", "--template", template)
     assert made.err.endswith("test it with `graft test demo`\n")
