@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from time import sleep
 
 from graft import flow, shell
 
@@ -10,7 +11,7 @@ from graft import flow, shell
 async def waits(id: str):
     if await shell("true") is None:
         await shell("date", env={"NOW": time.time()})
-    time.sleep(1)
+    sleep(1)
 
 
 async def helper():
