@@ -28,6 +28,7 @@ from graft.errors import GraftError, StoreCorrupt
 from graft.ids import short_hash
 from graft.interfaces import BlobStore
 from graft.namespaces import namespace_of
+from graft.plan import ErrorRecord
 from graft.plan.artifacts import WORKSPACES_SINCE
 from graft.platform.processes import boot_id
 from graft.service.queries.history import FILES
@@ -60,12 +61,14 @@ class Workspaces(Stage):
         self._owner_of = owner_of or (lambda run_id: self._root / FILES)
         self._directories = RunDirectories(host, self._root, nursery)
 
-    def prepare(self, attempt: Attempt) -> Wait | None:
+    def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
         assignment = attempt.assignment
         paths = self._directories.paths_of(assignment.key[0])
         scratch = os.fsencode(paths.scratch)
         modes = self._host.environment.transport is None or self._host.driver.version >= WORKSPACES_SINCE
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
+        if bundle and assignment.is_call and (error := _bundled_secret(assignment)):
+            return Outcome("failed", error=error)
         code = (self._shared_paths(assignment, bundle) if bundle else None) or paths
         if paths.is_archived or (bundle and bundle not in code.unpacked):
             return Wait(partial(self._provide, paths, code, bundle, attempt))
@@ -133,6 +136,16 @@ class Workspaces(Stage):
                     raise StoreCorrupt("some of its files are not on any reachable member")
                 await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
+
+
+def _bundled_secret(assignment: Assignment) -> ErrorRecord | None:
+    """Reject a secret that a call would read from the bundle. The sender can check only those in the plan."""
+    for secret in assignment.secrets.values():
+        if secret.source == "file" and not os.path.isabs(secret.ref):
+            title = f"the secret {secret.name} is in the relative path {secret.ref}, but secrets must not be uploaded"
+            hint = "use an environment variable or an absolute path, and replace the secret if its file was uploaded"
+            return ErrorRecord("expression", title, hint, assignment.path, assignment.attempt)
+    return None
 
 
 def _open_for_steps(directory: Path) -> int:

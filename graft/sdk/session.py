@@ -242,7 +242,8 @@ class Session:
         path = Path(os.devnull) if program.is_object and not self._location.is_remote else program.path
         compiled, notices = Compiled(program.plan, program.base, None, (), path), list[str]()
         prepare = partial(prepare_base, self._service, compiled, self._location, notices.append, no_bundle=False)
-        base = await (self._lookups.get(id(program), prepare) if self._location.is_remote else prepare())
+        reads_code = self._location.is_remote or any(map(is_async, program.plan.blocks))
+        base = await (self._lookups.get(id(program), prepare) if reads_code else prepare())
         for text in notices if len(notices) > 1 or not self._location.is_remote else ():  # not just what was sent
             await reply("notice", text)
         return base
@@ -278,7 +279,8 @@ class Session:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
-        if program is not None and is_async(view.plan.root):
+        has_async = any(map(is_async, view.plan.blocks))
+        if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
             await self._retry_async(reply, view, path, program)
         elif program is None or not _changed_tasks(view, program):
             await self.submit(reply, Retry(run_id, path))
@@ -293,11 +295,11 @@ class Session:
             await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
         self._track(run_id)
 
-    async def _retry_async(self, reply: Reply, view: RunView, path: str | None, program: Program) -> None:
-        """Retry an async flow with its current code. An upgrade cannot also rerun a step."""
-        if path:
-            await reply("notice", f"run {view.run_id} keeps its code: only a retry without `step` upgrades it")
-        elif view.status != "succeeded":
+    async def _retry_async(self, reply: Reply, view: RunView, path: str | None, program: Program | None) -> None:
+        """Retry with the current code of `program`, unless a step is to run again, which an upgrade cannot do."""
+        from graft.app.changed_flows import describe_python_changes
+
+        if program is not None and not path and view.status != "succeeded":
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
             base = str(await self._prepare_base(reply, program))
             try:
@@ -305,6 +307,8 @@ class Session:
             except RunConflict as error:
                 if not error.message.endswith(SAME_PLAN):
                     raise
+        elif lines := await describe_python_changes(self._service, view):
+            await reply("notice", "\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
         return await self.submit(reply, Retry(view.run_id, path))
 
     async def recover(self, reply: Reply, name: str) -> list[str]:

@@ -57,7 +57,7 @@ def opaque():
     return Opaque()
 """
 FLOWS = """\
-from graft import expression, flow, shell, signal
+from graft import expression, flow, secret, shell, signal
 from way_tasks import *
 
 @flow
@@ -91,6 +91,10 @@ async def cached():
 @flow
 async def placed(executor: str):
     return await where(executor=executor)
+
+@flow
+async def token():
+    return await shell('test "$TOKEN" = confidential && echo same', env={"TOKEN": secret("token", file="token.txt")})
 
 @flow
 def dag(x: int = 1):
@@ -298,6 +302,14 @@ def test_a_run_and_its_upgrade_use_their_declared_environments(tmp_path):
     assert project.seen() == "12"
 
 
+@pytest.mark.slow
+def test_a_secret_file_is_relative_to_the_flow_but_never_read_from_a_bundle(sh):
+    (sh.project / "token.txt").write_text("confidential")
+    assert sh("run", sh.flow("token")).value == "same"
+    assert sh("deploy", sh.flow("token")).code == 0
+    assert "the secret token is in the relative path token.txt" in sh("run", "token").err
+
+
 # The library
 
 
@@ -319,13 +331,17 @@ def test_the_library_returns_exactly_what_the_function_returns(flows):
 
 
 @pytest.mark.slow
-def test_one_program_runs_two_versions_and_upgrades_by_a_retry(sh, flows):
+def test_one_program_runs_two_versions_and_upgrades_by_a_retry(sh, flows, capfd):
     old = graft.start(flows.order)
     sh.edit("way_tasks.py", "x / 0", "x / 2")
     new = graft.start(flows.order)
     for run in (old, new):
         run.signal("go")
     assert new.result() == {"total": 2, "directories": [str(sh.home)]}
+    with pytest.raises(graft.RunFailed, match="ZeroDivisionError"):
+        old.result()
+    graft.get_run(old.id).retry()
+    assert f"graft upgrade {old.id} --to " in capfd.readouterr().err
     with pytest.raises(graft.RunFailed, match="ZeroDivisionError"):
         old.result()
     old.retry()
