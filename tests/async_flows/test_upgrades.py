@@ -4,6 +4,7 @@ import shutil
 from textwrap import dedent, indent
 
 import pytest
+from attrs import evolve
 
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
@@ -63,6 +64,7 @@ WAITS = """
     await signal("go")
     return first, await price(5)
 """
+COMPILED = {}  # a plan does not depend on the body of an async flow
 
 
 class Project:
@@ -79,9 +81,11 @@ class Project:
 
     def compile(self, body, rest="", params="", name="order"):
         self.write("shop.py", FLOW.format(body=indent(dedent(body), "    "), rest=dedent(rest), params=params))
-        unload_directory(str(self.directory))  # the compiler is a fork of this process, which is also the worker
-        use_code(b"")
-        compiled = compile_flow(f"{self.directory}/shop.py:{name}")
+        if (name, params) not in COMPILED:
+            unload_directory(str(self.directory))  # the compiler is a fork of this process, which is also the worker
+            use_code(b"")
+            COMPILED[name, params] = compile_flow(f"{self.directory}/shop.py:{name}")
+        compiled = evolve(COMPILED[name, params], base=self.directory)
         return compiled.plan, pin_code(compiled, str(self.directory), pytest.fail)
 
     async def start(self, site, body, run_id="r", **options):

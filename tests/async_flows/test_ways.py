@@ -228,7 +228,8 @@ def test_deployments_schedules_and_triggers_on_three_members(sh, cluster):
     assert graft.run("quick", {"x": 5}, server=cluster.servers) == [10, True]
 
 
-@pytest.mark.parametrize("flags", [[], pytest.param(["--ephemeral"], marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [[], ["--ephemeral"]])
 def test_tasks_and_commands_share_the_callers_directory(sh, flags):
     assert sh("run", sh.flow("notes"), *flags).value == "written"
     assert (sh.home / "note.txt").exists()
