@@ -7,16 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from graft.api.inspection import OutlineQuery, RetryEffect, RetryQuery
+from graft.api.inspection import OutlineQuery, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.operations import Retry
-from graft.api.runs import CallView, RunView, StepView
+from graft.api.runs import CallView, StepView
 from graft.api.starts import Start
-from graft.api.wire import pack, unpack
 from graft.app.analysis.inspection.nurseries import nest
 from graft.app.flows.loading import compile_flow
+from graft.client import Client
+from graft.errors import UnknownRun
+from graft.member.server.monitoring import flow_metrics as metrics
 from graft.member.server.monitoring.spans import run_spans
+from graft.observability.instruments import Registry
 from tests.cli import conftest as cli
+from tests.support.servers import open_services
 from tests.support.web_api import open_api
 
 graft, generous_limits, plain_environment = cli.graft, cli.generous_limits, cli.plain_environment  # fixtures
@@ -141,6 +145,8 @@ def test_commands_that_need_a_static_graph_say_so(graft):
     assert "known only as it runs" in graft("graph", "flows.py:brief").out
     graft("run", "flows.py:child", "--vendor", "a", "--id", "r")
     assert "graft retry RUN --from quote" in graft("run", "flows.py:child", "--vendor", "a", "--from", "quote").err
+    workload = graft("runs", "--workload")
+    assert (workload.out, "cannot have async flows" in workload.err) == ("", True)
     replayed = graft("replay", "r")
     assert (replayed.code, "has an async flow" in replayed.err) == (2, True)
 
@@ -206,7 +212,6 @@ async def test_long_runs_are_abbreviated_and_share_templates(api, monkeypatch):
     monkeypatch.setattr("graft.service.queries.inspection.inspector.MAX_CALLS", 5)
     view = await start(api, "many", count=20)
     assert (len(view.steps), len(view.templates)) == (22, 2)
-    assert unpack(RunView, pack(view)) == view
     brief = await api.service.get("r", brief=True)
     assert (len(brief.steps), brief.left_out, brief.counts) == (6, 16, view.counts)
     outline = await api.service.inspect(OutlineQuery("r"))
@@ -227,9 +232,24 @@ async def test_spans_are_named_after_nodes_and_omit_activations(api):
     assert {span.attributes["graft.step"] for span in spans if span.error} == {"charge"}
 
 
-def test_retry_queries_travel_over_grpc():
-    for record in (RetryQuery("r", "a"), RetryEffect(("a",), ("b",))):
-        assert unpack(type(record), pack(record)) == record
+async def test_metrics_count_the_attempts_and_errors_of_calls(api):
+    registry = Registry()
+    api.engine.host.observers.append(metrics.FlowMetrics(api.engine.host, registry, max_flows=1))
+    view = await start(api, "order", card="bad")
+    tasks = [step for step in walk_steps(view.steps) if step.attempt and step.node != "flow"]
+    assert sum(count for key, count in registry.buckets.items() if key[0] is metrics.ATTEMPT_SECONDS) == len(tasks)
+    assert registry.totals[metrics.ERRORS] == {("default", "order", "python.ValueError"): 2}
+
+
+async def test_a_client_gets_the_same_view_and_preview(api):
+    view = await start(api, "order", card="bad")
+    async with open_services(api.engine) as address, Client(address) as client:
+        assert await client.get("r") == view
+        effect = await client.inspect(RetryQuery("r", "child/quote"))
+        assert effect == await api.service.inspect(RetryQuery("r", "child/quote"))
+        assert effect.reopened == ("child",)
+        with pytest.raises(UnknownRun):
+            await client.inspect(RetryQuery("r", "nothing"))
 
 
 def test_edges_into_an_earlier_nursery_are_dropped_to_avoid_cycles():

@@ -5,7 +5,7 @@ The format is JSON Lines. Each line is a plan or a run, and a plan precedes its 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
@@ -13,6 +13,7 @@ from urllib.parse import unquote
 import msgspec
 
 from graft.api.json_records import walk_steps
+from graft.app.analysis.outline import has_async_flow
 from graft.app.analysis.recordings import read_recording
 from graft.app.analysis.suggestions import closest
 from graft.app.files import read_text
@@ -36,13 +37,21 @@ WORKLOAD_HINT: Final = "create one with `graft runs --all --workload > runs.json
 KIND_ALIASES: Final = {"shell": "run"}  # names used in Python flows
 
 
-async def workload_records(source: RunReader, runs: AsyncIterator[RunSummary]) -> AsyncGenerator[dict[str, Any], None]:
-    """Yield the records for the runs that finished without being cancelled."""
+async def workload_records(
+    source: RunReader, runs: AsyncIterator[RunSummary], warn: Callable[[str], None]
+) -> AsyncGenerator[dict[str, Any], None]:
+    """Yield the records for the runs that finished without being cancelled, except those with async flows."""
+    skipped: set[str] = set()
     known: set[str] = set()
     async for summary in runs:
         if summary.status not in FINAL:
             continue
         view = await source.get(summary.run_id)
+        if view.templates or has_async_flow(view.plan):
+            if view.name not in skipped:
+                warn(f"the runs of {view.name} are left out: a workload cannot have async flows")
+                skipped.add(view.name)
+            continue
         recording = await read_recording(source, view, with_results=False)
         if recording.is_cancelled:
             continue  # its full duration is unknown

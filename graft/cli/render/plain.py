@@ -22,11 +22,12 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, FINAL, NOTHING_TO_UNDO, RESTARTED
+from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepProgress
 
+SELF_EXPLANATORY = frozenset({("cancelled", CANCELLED_BY_FLOW), ("succeeded", RESTARTED), ("succeeded", EXPIRED)})
 QUIET = frozenset({"pending", "ready", "queued"})
 COLUMN, MAX_COLUMN = 24, 40  # initial and maximum width of the name column
 CALL_COLUMN = 16  # its least width for an async flow, whose steps are not known yet
@@ -84,7 +85,7 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     if not verbose and _is_minor(event, line):
         return None
     spans: list[Span] = [(formatting.status_label(what), styles.style(what))]
-    if event.reason in (CANCELLED_BY_FLOW, RESTARTED) or (what == "succeeded" and line.is_deadline):
+    if (what, event.reason) in SELF_EXPLANATORY:
         return [(event.reason, styles.style("cancelled"))]
     if what in FINAL and what != "skipped" and line.started_at is not None:
         spans.append((f" in {formatting.duration(work_ms(line.started_at, event.at, what, idle))}", "dim"))

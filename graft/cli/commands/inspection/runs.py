@@ -22,7 +22,7 @@ from graft.cli.read_session import read_or_stale
 from graft.cli.render import styles
 from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
 from graft.cli.render.table import table
-from graft.cli.render.terminal import Paint, note, out, out_json, supports_unicode, width
+from graft.cli.render.terminal import Paint, note, out, out_json, supports_unicode, warn, width
 from graft.cli.watch import watch_screen
 from graft.errors import UsageError
 from graft.formatting import join_names
@@ -149,7 +149,7 @@ async def find_runs(
 async def write_workload(source: RunReader, query: RunQuery, limit: int | None) -> None:
     from graft.app.simulation.workloads import workload_records
 
-    async with aclosing(source.find(query, limit)) as runs, aclosing(workload_records(source, runs)) as records:
+    async with aclosing(source.find(query, limit)) as runs, aclosing(workload_records(source, runs, warn)) as records:
         async for record in records:
             out_json(record)
 
