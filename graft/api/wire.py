@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from functools import lru_cache
 from typing import Any, Final
 
@@ -76,7 +77,7 @@ RECORDS: Final[tuple[type, ...]] = (
     CachedView,
     AuditPage,
     QuotaView,
-    *(CallView, Template),
+    CallView,
 )
 
 
@@ -93,12 +94,24 @@ def decode_value(data: bytes, kind: Any = Any) -> Any:
         raise ValueError("a value is nested too deeply") from None
 
 
+def _encode_templates(templates: tuple[Template, ...]) -> bytes:
+    """Compress the templates together. Calls with computed commands or options have one each, and they are alike."""
+    pairs = [(template.key, encode_for_client(template.plan)) for template in templates]
+    return zlib.compress(msgspec.msgpack.encode(pairs), 1) if pairs else b""
+
+
+def _decode_templates(data: bytes) -> tuple[Template, ...]:
+    pairs = msgspec.msgpack.decode(zlib.decompress(data), type=list[tuple[int, bytes]]) if data else []
+    return tuple(Template(key, decode(plan)) for key, plan in pairs)
+
+
 _VALUE = Shape("bytes", encode_value, decode_value)
 SPECIAL: Final = {
     Any: _VALUE,
     dict[str, Any]: Shape("bytes", encode_value, lambda data: decode_value(data) or {}),
     ErrorRecord: Shape("bytes", encode_value, lambda data: decode_value(data, ErrorRecord)),  # may nest deeply
     Plan: Shape("bytes", encode_for_client, lru_cache(4)(decode)),  # every run of a flow repeats its plan
+    tuple[Template, ...]: Shape("bytes", _encode_templates, _decode_templates),
     DeclaredSchedule: Shape("bytes", encode_schedule, decode_schedule),
     DeclaredTrigger: Shape("bytes", encode_trigger, decode_trigger),
     Idle: Shape(  # flattened pairs

@@ -80,6 +80,14 @@ class ErrorRecord:
         leaves = list(self.leaves())
         return leaves[0] if len({leaf.type for leaf in leaves}) == 1 else self
 
+    def origins(self) -> Iterator[ErrorRecord]:
+        """Yield the errors of the calls that failed an async flow's function, or else the error itself."""
+        causes = [leaf for cause in self.cause for leaf in cause.leaves() if leaf.node not in ("", self.node)]
+        if not causes:
+            yield self
+        for cause in causes:
+            yield from cause.origins()
+
 
 @frozen
 class DeclaredSecret:

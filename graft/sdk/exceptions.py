@@ -22,8 +22,8 @@ class RunFailed(GraftError):
         status: `failed`, `timed_out` or `cancelled`.
         errors: The errors of all failed steps. Each has a `type` such as `python.ValueError`, a `title` and a `detail`.
         error: The first of them, or None.
-        step: The path of its step, or "".
-        traceback: Its detail: the traceback of a task, or the last output of a command.
+        step: The path of its step, or "". For an async flow, this is the call that raised the error, if one did.
+        traceback: That step's error detail: the traceback of a task, or the last output of a command.
     """
 
     def __init__(
@@ -32,7 +32,8 @@ class RunFailed(GraftError):
         super().__init__(message, hint=hint)
         self.run_id, self.status, self.errors = run_id, status, errors
         self.error = errors[0] if errors else None
-        self.step, self.traceback = (errors[0].node, errors[0].detail) if errors else ("", "")
+        origin = self.error and next(self.error.origins())
+        self.step, self.traceback = (origin.node, origin.detail) if origin else ("", "")
 
 
 class RunCancelled(RunFailed):
@@ -56,10 +57,8 @@ class RunBlocked(GraftError):
 def failure_of(run: RunView) -> RunFailed:
     """Return the exception for a run that finished unsuccessfully."""
     errors = () if run.error is None else tuple(run.error.leaves())
-    lines = [
-        f"{error.node or run.name}: {error.title} ({error.type})\n{error.detail}".rstrip()
-        for error in errors[:MAX_LISTED]
-    ]
+    listed = [part for error in errors[:MAX_LISTED] for part in dict.fromkeys((error, next(error.origins())))]
+    lines = [f"{error.node or run.name}: {error.title} ({error.type})\n{error.detail}".rstrip() for error in listed]
     if len(errors) > MAX_LISTED:
         lines.append(f"and {len(errors) - MAX_LISTED} more")
     message = f"run {run.run_id} {run.status.replace('_', ' ')}: " + ("\n".join(lines) or run.reason)

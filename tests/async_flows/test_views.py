@@ -6,12 +6,16 @@ import shutil
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+import graft as library
+from graft import RunFailed
 from graft.api.inspection import OutlineQuery, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.operations import Retry
-from graft.api.runs import CallView, StepView
+from graft.api.runs import CallView, RunView, StepView, Template
 from graft.api.starts import Start
+from graft.api.wire import pack, unpack
 from graft.app.analysis.inspection.nurseries import nest
 from graft.app.flows.loading import compile_flow
 from graft.client import Client
@@ -151,6 +155,13 @@ def test_commands_that_need_a_static_graph_say_so(graft):
     assert (replayed.code, "has an async flow" in replayed.err) == (2, True)
 
 
+@pytest.mark.slow
+def test_the_library_reports_both_tracebacks():
+    with pytest.raises(RunFailed, match=r"(?s)in order.*charge-2: .*in charge") as caught:
+        library.run("flows.py:order", {"card": "bad"})
+    assert (caught.value.step, caught.value.error.node) == ("charge-2", "flow")
+
+
 # Routes
 
 
@@ -214,6 +225,8 @@ async def test_long_runs_are_abbreviated_and_share_templates(api, monkeypatch):
     assert (len(view.steps), len(view.templates)) == (22, 2)
     brief = await api.service.get("r", brief=True)
     assert (len(brief.steps), brief.left_out, brief.counts) == (6, 16, view.counts)
+    around = await api.service.get("r", around="quote-2", brief=True)
+    assert [step.path for step in around.steps[:2]] == ["flow", "quote-2"]
     outline = await api.service.inspect(OutlineQuery("r"))
     assert (outline.view.steps, outline.is_truncated, outline.view.counts) == (brief.steps, True, view.counts)
     assert (await api.read("/runs/r/step", path="quote-2"))["output"] == 1
@@ -250,6 +263,17 @@ async def test_a_client_gets_the_same_view_and_preview(api):
         assert effect.reopened == ("child",)
         with pytest.raises(UnknownRun):
             await client.inspect(RetryQuery("r", "nothing"))
+
+
+async def test_templates_that_differ_slightly_are_small_on_the_wire(api):
+    view = await start(api, "either", kind="shell")
+    plan, node = view.templates[0].plan, view.templates[0].plan.root.nodes[0]
+    blocks = (evolve(plan.root, nodes=(evolve(node, doc=f"echo {number}"),)) for number in range(1000))
+    view = evolve(
+        view, templates=tuple(Template(key, evolve(plan, blocks=(block,))) for key, block in enumerate(blocks))
+    )
+    assert pack(view).ByteSize() < 30 * 1000
+    assert unpack(RunView, pack(view)) == view
 
 
 def test_edges_into_an_earlier_nursery_are_dropped_to_avoid_cycles():

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 
 from graft import formatting
 from graft.api.runs import is_in_step
-from graft.app.analysis.failures import error_title, origins
+from graft.app.analysis.failures import error_title
 from graft.app.analysis.run_tree import RunTree, is_item
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
@@ -287,7 +287,7 @@ def _failed(tree: RunTree, step: StepView) -> Iterator[Cause]:
     if step.call is not None and _is_handled(tree, step):
         yield Cause("flow", "the flow did not fail with this error")
     if step.error is not None and tree.is_function(step):
-        for origin in (origin for origin in origins(step.error) if origin.node != step.path):
+        for origin in (origin for origin in step.error.origins() if origin.node != step.path):
             yield Cause("failure", f"its error comes from the failure of {origin.node}", (origin.node,))
     elif step.error is not None and step.children:
         for leaf in step.error.leaves():
@@ -382,7 +382,7 @@ def _failure(tree: RunTree, path: str, reason: str) -> Cause | None:
             continue  # its failures are a consequence of the cancellation
         failed = tree.failure(scope, reason)
         error = failed.error if failed is not None else tree.steps[scope].error if scope else tree.view.error
-        leaf = None if error is None else next(origins(next(error.leaves())))
+        leaf = None if error is None else next(next(error.leaves()).origins())
         if failed is None and (leaf is None or leaf.node in ("", path)):
             continue
         name = leaf.node if leaf is not None and leaf.node else failed.path if failed is not None else ""

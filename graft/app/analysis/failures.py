@@ -30,15 +30,6 @@ def fatal_errors(view: RunView) -> list[ErrorRecord]:
     return list(dict.fromkeys(view.error.leaves()))
 
 
-def origins(error: ErrorRecord) -> Iterator[ErrorRecord]:
-    """Yield the errors of the calls that failed an async flow's function, or else the error itself."""
-    causes = [leaf for cause in error.cause for leaf in cause.leaves() if leaf.node not in ("", error.node)]
-    if not causes:
-        yield error
-    for cause in causes:
-        yield from origins(cause)
-
-
 def tolerated_errors(view: RunView) -> Iterator[ErrorRecord]:
     """Yield the errors that were contained by `tolerate`, `on_failure` or `catch`.
 

@@ -17,7 +17,7 @@ from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import walk_steps
 from graft.api.runs import work_ms
-from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, origins, tolerated_errors
+from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
 from graft.app.analysis.step_details import GROUP_LINES, failed_attempt_tail
@@ -53,7 +53,7 @@ async def fetch_log_tails(source: RunReader, view: RunView, verbosity: Verbosity
     tails: Tails = {}
     for error, _ in _shown_errors(view, verbosity)[:MAX_ERRORS]:
         with suppress(GraftError, OSError):
-            tails[error] = await failed_attempt_tail(source, view, next(origins(error)), _tail_lines(verbosity))
+            tails[error] = await failed_attempt_tail(source, view, next(error.origins()), _tail_lines(verbosity))
     return tails
 
 
@@ -95,7 +95,7 @@ def print_summary(
             mark = [("  (tolerated)", "dim")] if is_tolerated and not number else []
             note(styles.paint_line([*line, *mark], paint))
         if verbosity.logs != NONE and tail:
-            _print_tail(next(origins(error)), tail, bar, columns, verbosity)
+            _print_tail(next(error.origins()), tail, bar, columns, verbosity)
         if verbosity.in_groups:
             note(annotation(error, is_tolerated=is_tolerated))
     hidden = len(errors) - MAX_ERRORS
@@ -159,7 +159,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     """Return suggested next commands as (command, description) pairs."""
     run = view.run_id
     if code in (exit_codes.FAILED, exit_codes.TIMED_OUT):
-        paths = [origin.node for error in fatal_errors(view) for origin in origins(error) if origin.node]
+        paths = [origin.node for error in fatal_errors(view) for origin in error.origins() if origin.node]
         step = f" {quote(paths[0])}" if len(paths) == 1 else ""
         logs = [(f"graft logs {run}{step}{flags}", "show the full log")] if may_have_logs(view) else []
         retry = (f"graft retry {run}{flags}", "retry the failed steps")

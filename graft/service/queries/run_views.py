@@ -256,7 +256,7 @@ class TreeBuilder:
                 item = self._values.step(run, scope, ordinal)
                 self.scopes[scope], self._steps[scope] = record, {} if item is None else {ordinal: item}
             else:
-                self._read_scope(scope)
+                self._read_scope(scope, ordinal)
             scope, ordinal = record.parent_scope, record.parent_ordinal
 
     def _read_subtree(self, scope: int) -> None:
@@ -266,13 +266,13 @@ class TreeBuilder:
             if (child := stack.pop()) != NONE:
                 stack += (step.child for step in self._read_scope(child))
 
-    def _read_scope(self, no: int) -> Iterable[Step]:
+    def _read_scope(self, no: int, named: int = NONE) -> Iterable[Step]:
         scope = self.scopes[no] = self._values.scope(self._run.no, no)
         steps = (step for step in self._view.steps_in(self._run.no, no) if not step.earlier)  # newest first
         if self._is_brief and scope.kind == "map" and scope.of == NONE and scope.total > WIDE_MAP:
             steps = self._notable_steps(scope, steps)
         elif self._is_brief and scope.history is not None:
-            steps = self._notable_calls(scope, steps)
+            steps = self._notable_calls(scope, steps, named)
         limit = MAX_ITERATIONS if scope.kind == "loop" else None
         self._steps[no] = {step.ordinal: step for step in islice(steps, limit)}
         return self._steps[no].values()
@@ -295,12 +295,12 @@ class TreeBuilder:
         if plain:
             self._count("succeeded", plain)
 
-    def _notable_calls(self, scope: Scope, steps: Iterable[Step]) -> Generator[Step]:
-        """Yield the steps of an async flow, given newest first, except for the older successful calls."""
+    def _notable_calls(self, scope: Scope, steps: Iterable[Step], named: int) -> Generator[Step]:
+        """Yield the steps of an async flow, except for the older successful calls other than `named`."""
         assert scope.history is not None
         calls, omitted = range(scope.history.first, scope.history.end - WIDE_MAP), 0
         for step in steps:
-            if step.status == "succeeded" and step.ordinal in calls:
+            if step.status == "succeeded" and step.ordinal in calls and step.ordinal != named:
                 omitted += 1
             else:
                 yield step

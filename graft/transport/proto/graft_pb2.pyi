@@ -58,7 +58,6 @@ from graft.transport.proto.records_pb2 import CachedView as CachedView
 from graft.transport.proto.records_pb2 import AuditPage as AuditPage
 from graft.transport.proto.records_pb2 import QuotaView as QuotaView
 from graft.transport.proto.records_pb2 import CallView as CallView
-from graft.transport.proto.records_pb2 import Template as Template
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
