@@ -9,6 +9,7 @@ The hook also serves `pinned_sources` in place of their files (`graft.usercode.p
 from __future__ import annotations
 
 import os
+import re
 import sys
 import time
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from types import CodeType, ModuleType
 from typing import Final
 
 TIMESTAMP_RESOLUTION_NS: Final = 2_000_000_000  # on the coarsest file systems
+_INSTALLED: Final = re.compile(r"(^|[/\\])((site|dist)-packages([/\\]|$)|python3)")
 NEVER_RELOADED: Final = frozenset({"__main__", "graft", "graft_dsl"})
 """Modules of the running program, which is inside the flow's directory if that is a Graft checkout."""
 
@@ -39,9 +41,7 @@ def pinned_source(file: str) -> bytes | None:
 
 def is_project_code(file: str) -> bool:
     """Return whether `file` is outside the standard library and the installed packages."""
-    return not any(
-        part in ("site-packages", "dist-packages") or part.startswith("python3") for part in Path(file).parts
-    )
+    return _INSTALLED.search(file) is None
 
 
 class LoadedSource:
