@@ -39,7 +39,7 @@ from graft_dsl.python.recording import (
     in_async_flow,
     recording,
 )
-from graft_dsl.python.references import Misuse, Reference, field_or_method, raised_errors
+from graft_dsl.python.references import Misuse, Reference, async_or, field_or_method, raised_errors
 from graft_dsl.python.scope_variables import observe, reads_own_item
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.suggest import closest, with_article
@@ -537,9 +537,8 @@ class FlowFunction:
         recorded = flows[id(self)]
         if recorded is None:
             name = self.function.__name__
-            raise Misuse(
-                f"the flow `{name}` contains itself", "use `.map()` or `.repeat()` instead of recursion", code="GR402"
-            )
+            hint = async_or("use `.map()` or `.repeat()` instead of recursion")
+            raise Misuse(f"the flow `{name}` contains itself", hint, code="GR402")
         return recorded
 
     def _record(self, flows: dict[int, Recording | None]) -> Recording:
