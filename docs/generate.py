@@ -429,7 +429,11 @@ PYTHON_API = (
     ("TLS", "graft.security.tls", "TlsFiles ClientSecurity"),
     ("Embedding a member", "graft", "Cluster Factory"),
     ("Configuration", "graft.config", "load Loaded"),
-    ("Testing", "graft.testing", "play PlayedRun Signal Approval StepCall simulate fault_plans FaultPlan plan_text StepEffect Declined"),
+    (
+        "Testing",
+        "graft.testing",
+        "play PlayedRun Signal Approval StepCall simulate fault_plans FaultPlan plan_text StepEffect Declined",
+    ),
     ("Executor plug-ins", "graft.executors.interface", "Executor Job JobStatus JobStore JobRejected Unavailable"),
     ("Custom transports", "graft.transport.custom", "StreamTransport use_transport"),
     ("Compiling flows", "graft_dsl", "compile_file compile_text Compiled Diagnostic render coerce_params"),
