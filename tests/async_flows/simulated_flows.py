@@ -64,7 +64,7 @@ def reserve() -> Hold:
 
 
 @task
-def release(hold) -> None:
+def release(hold=None) -> None:
     pass
 
 

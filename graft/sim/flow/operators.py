@@ -25,7 +25,7 @@ from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
 from graft.sim.flow.runs import display_path
-from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value, step_name
+from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value
 from graft.sim.rng import stream
 
 READ_US: Final = 1_000_000  # minimum response time
@@ -125,7 +125,7 @@ class Operators:
     def diagnose(self, run: int) -> Iterator[Finding]:
         """Yield a finding for each blocked step that no operator will rescue."""
         for _, step, path in self._blocked_steps(run):
-            name = step_name(path)
+            name = known_name(path, self._simulation.results)
             if step.error is not None and _has_invalid_inputs(step):
                 text = f"`{path}` can never succeed, so the run does not finish: {step.error.title}"
                 yield Finding("no_end", name, text, _invalid_inputs_hint(name, step.error.title))

@@ -42,7 +42,6 @@ from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
 from graft.plan.actions import PythonAction
 from graft.plan.artifacts import stored_file, stored_hashes
-from graft.plan.calls import is_function
 from graft.raft.driver import Founding
 from graft.raft.messages import Message
 from graft.service.local import LocalService
@@ -461,8 +460,7 @@ class TrioProcess:
             if external.outcome is None or _is_timeout(external.outcome):
                 await trio.sleep_forever()
             assert external.outcome is not None
-            has_artifact = self._shared.settings.stores_artifacts and not is_function(assignment.node)
-            if has_artifact and external.outcome.status == "succeeded":
+            if self._shared.settings.stores_artifacts and external.outcome.status == "succeeded":
                 return self._files.attach_artifact(assignment, external.outcome)
             return external.outcome
         except Exception as error:  # a simulator error, which the worker would treat as a step failure

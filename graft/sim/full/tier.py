@@ -57,7 +57,7 @@ class TrioTier:
         self._processes: dict[str, TrioProcess] = {}
         self._ledger: SharedLedger | None = None  # created with the first member
         self._settings = ClusterSettings()
-        self._referenced = set[str]()
+        self._referenced, self._artifact_rate = set[str](), ARTIFACT_RATE
         self._simulation: Simulation | None = None
         self._sandbox = Sandbox(lambda: shared_view.pristine(self._simulation))
         self._environment: RunEnvironment | None = None
@@ -91,6 +91,8 @@ class TrioTier:
         """Provide the environment of real tasks, and check their idempotency after the run."""
         simulation = self._simulation = world.scenario.simulation
         self._is_abandoned = lambda: world.is_abandoned
+        if world.scenario.program is not None:  # a restart deletes steps, whose artifacts may then be collected
+            self._artifact_rate = 0
         if not simulation.real_steps:
             yield
             return
@@ -132,7 +134,7 @@ class TrioTier:
         events = HeapEvents(cluster.heap, self._abort)
         self._threads = SimulatedThreads(cluster.heap, stream(cluster.seed, "threads"))
         rng = stream(cluster.seed, "clients")
-        self._settings = ClusterSettings(rng.choice(ELECTIONS), rng.chance(LEASES), rng.chance(ARTIFACT_RATE))
+        self._settings = ClusterSettings(rng.choice(ELECTIONS), rng.chance(LEASES), rng.chance(self._artifact_rate))
         start_load = partial(self._generate_load, cluster.heap, rng, rng.choice(LOADS))
         shuffler = TaskShuffler(cluster, events, stream(cluster.seed, "scheduler"), check_finished, self._abort)
         clock = VirtualClock(cluster, events, shuffler, self._stall)
