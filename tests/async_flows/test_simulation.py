@@ -161,6 +161,6 @@ def test_a_task_without_a_usable_result_is_named(project):
         "from graft import flow, task\n@task\ndef count(): ...\n"
         "@flow\nasync def total():\n    return await count() + 1\n"
     )
-    with pytest.raises(UsageError, match="fails even without faults") as raised:
+    with pytest.raises(UsageError, match=r"fails even without faults.*TypeError.* at untyped.py:6") as raised:
         simulate("untyped.py").play()
     assert '{"mock": {"count": {"returns"' in raised.value.hint

@@ -526,6 +526,8 @@ class FlowWorld:
             run.error = "" if record.error is None else _summarize_error(record.error)
             if record.error is not None:
                 self._symptoms.run_failed(record.error)
+                if self.steps.functions is not None and (location := self.steps.functions.error_location()):
+                    run.error += f" at {location}"
             if status in _RUN_VERBS:
                 self.log(
                     f"{self._run_label(run)} {_RUN_VERBS[status]}{f': {reason}' if reason != self._reason else ''}"

@@ -93,6 +93,12 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
     raise TypeError(f"{cls.__name__} is not supported")
 
 
+def is_vague(annotation: Any) -> bool:
+    """Return whether an annotation leaves a value or its items untyped, so that an example may not suit its reader."""
+    annotation = unwrap_annotation(annotation)
+    return annotation in (*_UNTYPED, dict, list, tuple, set) or any(map(is_vague, typing.get_args(annotation)))
+
+
 def json_form(example: Any) -> Any:
     """Return an example as a user would submit it. Raises TypeError."""
     return msgspec.to_builtins(example, str_keys=True, order="deterministic", enc_hook=_json_part)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import os
 import re
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final, Protocol
@@ -20,7 +22,7 @@ from graft.plan import Node
 from graft.plan.calls import JOURNAL, JournalPage, encode_activation
 from graft.plan.sim_settings import SLOW, VARIED, mock_table
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
-from graft.sim.in_process.examples import example_error, example_of, json_form
+from graft.sim.in_process.examples import example_error, example_of, is_vague, json_form
 from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
 from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
 from graft.sim.in_process.program import Program
@@ -154,6 +156,15 @@ class FlowFunctions:
             self._check(coroutine)
         return report
 
+    def error_location(self) -> str:
+        """Return the innermost line of the project at which the first function has failed, or ""."""
+        error = next(iter(self.errors.values()), None)
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        frames = traceback.walk_tb(error and error.__traceback__)
+        own = [(frame, line) for frame, line in frames if frame.f_globals.get("__name__") in self._program.modules]
+        return f"{os.path.basename(own[-1][0].f_code.co_filename)}:{own[-1][1]}" if own else ""
+
     # Replay
 
     def _check(self, coroutine: _Coroutine) -> None:
@@ -210,7 +221,7 @@ class FlowFunctions:
                 return _converted(annotation, mocked)
             except (TypeError, ValueError, CodecError) as error:
                 raise UsageError(f"the mocked result of `{name}` does not match its annotation: {error}") from None
-        if annotation is inspect.Parameter.empty:
+        if is_vague(annotation):
             self._program.untyped[name] = None
         try:
             example = self._example(annotation, path)

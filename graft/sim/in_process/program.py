@@ -40,7 +40,7 @@ class Program:
     Attributes:
         on_template: Called with each template, the settings that its compilation has inferred, and a result or None.
         modules: The project's modules that the async flows can reach, by name.
-        untyped: The mocked tasks that have no return annotation.
+        untyped: The mocked tasks whose return annotation is missing or vague.
         sub_flows: The names of the steps that have run other flows.
     """
 
