@@ -161,7 +161,7 @@ class FlowFunctions:
         error = next(iter(self.errors.values()), None)
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        frames = traceback.walk_tb(error and error.__traceback__)
+        frames = traceback.walk_tb(None if error is None else error.__traceback__)
         own = [(frame, line) for frame, line in frames if frame.f_globals.get("__name__") in self._program.modules]
         return f"{os.path.basename(own[-1][0].f_code.co_filename)}:{own[-1][1]}" if own else ""
 
