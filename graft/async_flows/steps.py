@@ -6,6 +6,7 @@ A step's arguments are encoded when it is created, so later mutations do not aff
 from __future__ import annotations
 
 import asyncio
+import sys
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
@@ -49,7 +50,12 @@ class _Awaitable(Coroutine[Any, Any, Any]):
             f"the result of `{self._name}` is used before it is awaited", f"write `await {self._name}(…)`"
         )
 
-    __bool__ = __getitem__ = __iter__ = __format__ = _unawaited
+    __getitem__ = __iter__ = __format__ = _unawaited
+
+    def __bool__(self) -> bool:
+        if not sys._getframe(1).f_globals.get("__name__", "").startswith("asyncio."):  # the `repr` of a task tests it
+            self._unawaited()
+        return True
 
     def __getattr__(self, name: str) -> Any:
         if name in _PYTHON_INSTEAD:

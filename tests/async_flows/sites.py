@@ -47,7 +47,6 @@ class Site:
     def __init__(self, cluster, base):
         self.cluster, self.base = cluster, base
         self.crashes_at = math.inf  # the number of commands of runs that are still applied before a crash
-        self.is_due = trio.Event()
 
     @property
     def node(self):
@@ -120,30 +119,20 @@ class Site:
         await self.cluster.leader()
         await until(lambda: all(is_ready(node.member.host) for node in self.cluster.running))
 
-    async def crash_leader(self):
-        leader = await self.cluster.leader()
-        await leader.kill()
-        await leader.restart()
-        await self.ready()
-
     async def result_despite_crashes(self, commands, run_id="r"):
-        """Kill the leader whenever `commands()` more commands have changed a run, until the run has finished."""
-        while self.runs.status(run_id) not in FINAL:
-            self.crashes_at, self.is_due = commands(), trio.Event()
-            with trio.move_on_after(30) as scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._note_end, run_id)
-                    await self.is_due.wait()
-                    nursery.cancel_scope.cancel()
-            live = {path: step.reason for path, step in self.steps(run_id).items() if step.status not in FINAL}
-            assert not scope.cancelled_caught, live
-            self.crashes_at = math.inf
-            await self.crash_leader()
-        return await self.end(run_id)
+        """Kill the leader as soon as it has applied `commands()` more commands of runs, until the run ends."""
 
-    async def _note_end(self, run_id):
-        await self.runs.wait_end(run_id)
-        self.is_due.set()
+        def victim():
+            return next((node for node in self.cluster.nodes.values() if node.scope.cancel_called), None)
+
+        self.crashes_at = commands()
+        while await until(lambda: victim() or self.runs.status(run_id) in FINAL, 120) and (node := victim()):
+            await node.ended.wait()
+            self.crashes_at = commands()
+            await node.restart()
+        self.crashes_at = math.inf
+        await self.ready()
+        return await self.end(run_id)
 
 
 @asynccontextmanager
@@ -158,8 +147,8 @@ async def open_site(base, ids, monkeypatch, clock, *, checks=True, **settings):
             invariants.check(self.engine.state)
         if self.time.leads and type(command).__name__ in ("AttemptSettled", "SucceedAttempts", "Decided", "TimersDue"):
             site.crashes_at -= getattr(command, "status", "") != "lost"
-            if site.crashes_at <= 0:
-                site.is_due.set()
+            if site.crashes_at == 0:
+                next(node for node in site.cluster.running if node.member.host.engine is self.engine).crash()
         return applied
 
     with monkeypatch.context() as patch:

@@ -36,7 +36,8 @@ async def gated(gate):
 @task
 async def decline(card, gate=""):
     probe.calls.append(f"decline {card}")
-    await (probe.gates[gate].wait() if gate else trio.lowlevel.checkpoint())
+    if gate:
+        await probe.gates[gate].wait()
     raise Declined(card, codes=(51, 54))
 
 

@@ -8,7 +8,7 @@ import logging
 import socket
 import subprocess
 import threading
-from collections import Counter, defaultdict
+from collections import defaultdict
 from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -36,7 +36,7 @@ from tests.support.waiting import never, until
 
 @task
 async def once_recorded(ctx, value):
-    probe.calls.append((ctx.step, value))
+    probe.calls.append((ctx.step, probe.values["is_recorded"](ctx.step)))
     await trio.lowlevel.checkpoint()
     if value == 3:
         raise Declined(value, codes=())
@@ -57,19 +57,13 @@ async def control_flow():
 
 
 async def test_a_crash_at_every_commit_changes_nothing(site):
+    crashes = []
+    probe.values["is_recorded"] = lambda path: site.statuses().get(path) in ("succeeded", "failed")
     await site.start(control_flow)
-    seen = {}
-
-    def next_crash():
-        finished = {path for path, status in site.statuses().items() if status in ("succeeded", "failed")}
-        for path in finished - seen.keys():
-            seen[path] = Counter(path for path, _ in probe.calls)[path]
-        return 1
-
-    view = await site.result_despite_crashes(next_crash)
+    view = await site.result_despite_crashes(lambda: crashes.append(None) or 1)
     assert view.outputs == {"result": 20 + 2 + 24 + 100 + 28}, view.error
-    assert len(seen) >= 6
-    assert all(Counter(path for path, _ in probe.calls)[path] == count for path, count in seen.items())
+    assert len(crashes) > 2 * len(set(probe.calls)) == 16
+    assert not any(was_recorded for _, was_recorded in probe.calls)
 
 
 # 2. Exact values
@@ -328,7 +322,7 @@ async def mistaken(mistake: str):
         elif mistake == "connection":
             await asyncio.open_connection("127.0.0.1", probe.values["port"])
         elif mistake == "subprocess":
-            subprocess.run(["true"], check=False)
+            subprocess.Popen(["true"])
         elif mistake == "thread":
             threading.Thread(target=print).start()
         elif mistake == "to_thread":

@@ -116,11 +116,14 @@ class Node:
             nursery.start_soon(exchange.run)
             await self.member.run(Pipeline([Replication(exchange, nursery)], worker, nursery), task_status=task_status)
 
-    async def kill(self) -> None:
+    def crash(self) -> None:
         """Simulate a crash by isolating the member before cancelling it."""
         self.cluster.network.leave(self.id)
         self.cluster.network.isolate(self.id)
         self.scope.cancel()
+
+    async def kill(self) -> None:
+        self.crash()
         await self.ended.wait()
 
     async def cut_log(self) -> None:
