@@ -58,6 +58,10 @@ class Rejected(StepFailed):
     """An approval that an async flow awaited was rejected."""
 
 
+class FlowError(GraftError):
+    """A flow has done something that an async flow cannot do. It fails, even if it catches this exception."""
+
+
 class Origin(NamedTuple):
     """The event that made a step raise an exception, and the error that the step has recorded."""
 

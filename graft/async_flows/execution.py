@@ -17,8 +17,6 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import math
-import os
-import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
@@ -26,17 +24,17 @@ from contextvars import Context
 from hashlib import blake2b
 from itertools import count, islice
 from random import Random
-from types import FrameType
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 import msgspec
-from attrs import define
 
 import graft.flow_runtime as flow_runtime
 from graft.async_flows import scopes, steps
-from graft.async_flows.exceptions import StepFailed, from_record, position_of, rebuild_exception, with_origin
+from graft.async_flows.exceptions import FlowError, StepFailed, from_record, position_of, rebuild_exception, with_origin
 from graft.async_flows.guards import guarding
-from graft.async_flows.loop import FlowLoop, StepWaiter, Task
+from graft.async_flows.loop import Task
+from graft.async_flows.source_lines import suspended_line
+from graft.async_flows.steps import CallOutcome, PendingCall, StepSpec, describe_call
 from graft.errors import GraftError
 from graft.plan.calls import (
     MAX_BATCH,
@@ -54,36 +52,12 @@ from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.statuses import CANCELLED_BY_FLOW, NO_ANSWER
 from graft.usercode.by_value.files import without_digests
-from graft.usercode.source_tracking import is_project_code
 from graft.values import CodecError, Decoder
 
 MAX_SUMMARY: Final = 100  # characters
-MAX_EDGES: Final = 200  # drawn into one call
 DRAIN_ROUNDS: Final = 20
-_PACKAGES: Final = ("graft", "graft_dsl", "asyncio", "contextlib")
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
-
-
-class StepSpec(Protocol):
-    """A step as the flow wrote it (`graft_dsl.python.calls`)."""
-
-    name: str
-    arguments: dict[str, Any]
-    duration: Any  # of a plain sleep, or else None
-
-    @property
-    def allows_pickle(self) -> bool: ...
-
-    def identity(self) -> str: ...
-
-    def summary(self) -> str: ...
-
-    def add_undo(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]: ...
-
-    def bind_param(self, argument: str, param: str) -> None: ...
-
-    def restore(self, value: Any, decoder: Decoder) -> Any: ...
 
 
 class Services(Protocol):
@@ -117,56 +91,12 @@ class Services(Protocol):
     def warn(self, text: str) -> None: ...
 
 
-class FlowError(GraftError):
-    """A flow has done something that an async flow cannot do. It fails, even if it catches this exception."""
-
-
 class Diverged(GraftError):
     """A replay does not match the journal."""
 
 
 class Restart(BaseException):
     """Raised by `graft.restart`. `args[0]` is a table of stored params."""
-
-
-class CallOutcome(NamedTuple):
-    ordinal: int
-    value: Any = None
-    error: BaseException | None = None
-    is_cancelled: bool = False
-    is_irrevocable: bool = False
-
-
-@define(eq=False)
-class PendingCall:
-    """A call that has not finished. It is awaited through `waiter`, unless it is the `timer` of a callback."""
-
-    spec: Any
-    stored: dict[str, Any]  # its arguments, until it is recorded
-    line: str
-    record: Call | None = None
-    number: int = 0  # in the order of starting
-    ordinal: int = 0  # once it is recorded
-    path: str = ""
-    cancelled_at: int = 0
-    waiter: StepWaiter | None = None
-    timer: asyncio.TimerHandle | None = None
-    task: Task | None = None  # that has set the timer
-    nursery: str = ""
-    after: tuple[int, ...] = ()
-
-    def locate(self, task: Task | None) -> None:
-        """Note where in the graph a task makes the call."""
-        if task is not None:
-            self.nursery, self.after = task.nursery[:MAX_TEXT], tuple(islice(task.frontier, MAX_EDGES))
-
-    def describe(self) -> str:
-        assert self.record is not None
-        return describe_call(self.record)
-
-
-def describe_call(call: Call) -> str:
-    return f"{call.name}({call.summary}) at {call.line}"
 
 
 class Report(NamedTuple):
@@ -178,7 +108,7 @@ class Report(NamedTuple):
     error: BaseException | None = None
 
 
-class Execution(FlowLoop):
+class Execution(steps.StepLoop):
     """A coroutine of the flow function `function`. Its methods block, and must not be called concurrently.
 
     Call `close` instead of dropping it. Otherwise the garbage collector would run the function's `finally` blocks
@@ -198,7 +128,6 @@ class Execution(FlowLoop):
         self.epoch, self.identity, self.consumed = page.epoch, page.identity, 0
         self.secrets: dict[str, Any] = {}  # declared by `graft.secret`
         self.busy_since: float | None = None
-        self.cancelled_at = 0  # the position of the latest cancellation of a call
         self._function, self._services, self._context = function, services, context
         self._position = self._seen = 0
         self._root = scopes.CancelScope()
@@ -207,10 +136,8 @@ class Execution(FlowLoop):
         self._ended_at = 0  # the position at which the last task finished
         self._fatal: BaseException | None = None
         self.allows_pickle = False  # it has called a task that may return pickles
-        self._numbers, self._started = count(1), 0
+        self._started = 0
         self._nurseries = count(1)
-        self._unawaited: dict[int, tuple[str, str, int]] = {}  # name, line, and `cancellations` when it was created
-        self._dropped: list[int] = []
         self._new_timers: list[PendingCall] = []
         self._timers: dict[int, PendingCall] = {}  # by the `id` of their handle
         self._unrecorded: dict[int, PendingCall] = {}  # by number
@@ -341,8 +268,7 @@ class Execution(FlowLoop):
         finally:
             self.busy_since = None
         if self._fatal is None and (self.tasks or not self._has_raised()):
-            self._fatal = self._find_unawaited(self._dropped if self.tasks else self._unawaited)
-        self._dropped.clear()
+            self._fatal = self.find_unawaited()
         if self._fatal is None and self.tasks and not self._has_live_call():
             hint = "it waits for an event, a lock or a queue that no step or timer can release"
             self._fatal = FlowError(f"the flow is deadlocked at {self._waiting_lines()}", hint=hint)
@@ -456,9 +382,6 @@ class Execution(FlowLoop):
             call.stored["seconds"] = scopes.to_seconds(spec.duration)
         self.add_arguments(call, spec.arguments)
         return steps.Step(self, call)
-
-    def map(self, name: str, items: Mapping[Any, steps.Step], is_dict: bool, options: Mapping[str, Any]) -> steps.Map:
-        return steps.Map(self, name, items, is_dict, options)
 
     def add_arguments(self, call: PendingCall, arguments: dict[str, Any]) -> None:
         for name, value in list(arguments.items()):
@@ -603,30 +526,10 @@ class Execution(FlowLoop):
     def _waiting_lines(self) -> str:
         calls = islice((call for calls in (self._recorded, self._unrecorded) for call in calls.values()), 50)
         lines = [call.line for call in calls if not call.cancelled_at and (call.timer is None or call.spec == "sleep")]
-        lines = lines or [line for task in islice(self.tasks.values(), 50) if (line := _suspended_line(task))]
+        lines = lines or [
+            line for task in islice(self.tasks.values(), 50) if (line := suspended_line(task.get_coro()) or task.line)
+        ]
         return ", ".join(islice(dict.fromkeys(lines), 4))[:MAX_TEXT]
-
-    # Steps that are never awaited
-
-    def step_created(self, name: str) -> int:
-        number = next(self._numbers)
-        self._unawaited[number] = (name, self.user_line(), self.cancellations)
-        return number
-
-    def step_awaited(self, number: int) -> None:
-        self._unawaited.pop(number, None)
-
-    def step_dropped(self, number: int) -> None:
-        if number in self._unawaited:
-            self._dropped.append(number)
-
-    def _find_unawaited(self, numbers: Any) -> FlowError | None:
-        """Return the error for a step that was not awaited, unless a cancellation may have prevented that."""
-        for name, line, cancellations in map(self._unawaited.pop, list(numbers)):
-            if cancellations == self.cancellations:
-                hint = f"write `await {name}(…)`, or run it concurrently with `nursery.start_soon({name}, …)`"
-                return FlowError(f"the step `{name}` at {line} was never awaited", hint=hint)
-        return None
 
     # The event loop's needs
 
@@ -658,9 +561,6 @@ class Execution(FlowLoop):
             self.cancel_call(call)
             self.cancelled_at = position
 
-    def task_created(self, creator: Task) -> None:
-        steps.interrupt_creator(self, creator)
-
     def refuse(self, problem: str, hint: str) -> NoReturn:
         error = FlowError(f"{self.user_line()}: {problem}", hint=hint)
         self._fatal = self._fatal or error
@@ -669,18 +569,6 @@ class Execution(FlowLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if "handle" in context and not self.is_draining:  # the others are reported by the garbage collector
             self._fatal = self._fatal or context["exception"]
-
-    def user_line(self) -> str:
-        frame: FrameType | None = sys._getframe(1)
-        innermost = ""
-        while frame is not None and frame.f_code is not FlowLoop.run_once.__code__:
-            if frame.f_globals.get("__name__", "").partition(".")[0] not in _PACKAGES:
-                if _is_project_file(frame.f_code.co_filename):
-                    return _location(frame)
-                innermost = innermost or _location(frame)
-            frame = frame.f_back
-        task = self.current_task()
-        return innermost or ("" if task is None else task.line)
 
     def nursery_label(self) -> str:
         return f"{self.user_line().replace(' ', '_')}#{next(self._nurseries)}"
@@ -708,28 +596,3 @@ def _summarize(arguments: dict[str, Any], size: int) -> str:
     return ", ".join(
         f"{name}={_encode(displayed(value))[:MAX_SUMMARY].decode(errors='ignore')}" for name, value in arguments.items()
     )
-
-
-_project_files: Final[dict[str, bool]] = {}
-
-
-def _is_project_file(file: str) -> bool:
-    if (known := _project_files.get(file)) is None:
-        known = _project_files[file] = is_project_code(file) and not file.startswith(("<frozen", "<string>"))
-    return known
-
-
-def _location(frame: FrameType) -> str:
-    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
-
-
-def _suspended_line(task: Task) -> str:
-    """Return the innermost line of user code at which a task waits."""
-    coroutine, line = task.get_coro(), task.line
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in _PACKAGES and _is_project_file(
-            frame.f_code.co_filename
-        ):
-            line = _location(frame)
-        coroutine = coroutine.cr_await  # type: ignore[union-attr]
-    return line

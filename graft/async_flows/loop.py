@@ -19,10 +19,9 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 from itertools import count
 from types import CoroutineType, FrameType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
-if TYPE_CHECKING:
-    from graft.async_flows.scopes import CancelScope
+from graft.async_flows.source_lines import calling_line
 
 _AbstractLoop: Any = asyncio.AbstractEventLoop  # its stubs declare every method abstract
 
@@ -66,7 +65,7 @@ class Task(asyncio.Task[Any]):
     """A branch of the flow.
 
     Attributes:
-        scope: The innermost of Graft's cancel scopes around it.
+        scope: The innermost `graft.CancelScope` around it, or None.
         delivered: The cancelled scopes for which it has received a CancelledError.
         interruption: Set until the cancellation is withdrawn. Meanwhile, further steps are cancelled too.
         frontier: The ordinals of the calls that its next call follows, for drawing the graph.
@@ -76,7 +75,7 @@ class Task(asyncio.Task[Any]):
     def __init__(self, coroutine: Any, loop: FlowLoop, line: str, **options: Any) -> None:
         self._hash, self._loop_ = loop.next_hash(), loop
         self.number, self.line, self.parent = next(loop.task_numbers), line, loop.current_task()
-        self.scope: CancelScope | None = None
+        self.scope: Any = None
         self.delivered: set[int] = set()
         self.interruption: Interruption | None = None
         self.inherited: tuple[int, ...] = () if self.parent is None else tuple(self.parent.frontier)
@@ -165,9 +164,6 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         """Fail the flow, whether or not it catches the exception that this raises."""
         raise NotImplementedError
 
-    def user_line(self) -> str:
-        raise NotImplementedError
-
     def nursery_label(self) -> str:
         raise NotImplementedError
 
@@ -228,6 +224,10 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
 
     def next_hash(self) -> int:
         return hash((self._seed, next(self._hashes)))  # asyncio keeps the tasks of all loops in one set
+
+    def user_line(self) -> str:
+        line, task = calling_line(sys._getframe(1), FlowLoop.run_once.__code__), self.current_task()
+        return line or ("" if task is None else task.line)
 
     def current_task(self) -> Task | None:
         task = asyncio.current_task(self)

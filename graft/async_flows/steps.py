@@ -9,15 +9,18 @@ import asyncio
 import sys
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from itertools import count, islice
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, Self
+
+from attrs import define
 
 from graft.async_flows import scopes
-from graft.async_flows.exceptions import with_origin
-from graft.async_flows.loop import ANYIO_MESSAGE, StepWaiter, Task
+from graft.async_flows.exceptions import FlowError, with_origin
+from graft.async_flows.loop import ANYIO_MESSAGE, FlowLoop, StepWaiter, Task
+from graft.plan.calls import MAX_TEXT, Call
+from graft.values import Decoder
 
-if TYPE_CHECKING:
-    from graft.async_flows.execution import Execution, PendingCall
-
+MAX_EDGES: Final = 200  # drawn into one call
 _PYTHON_INSTEAD: Final = {
     "after": "await the other step first",
     "when": "use `if`",
@@ -27,10 +30,120 @@ _PYTHON_INSTEAD: Final = {
 }
 
 
+class StepSpec(Protocol):
+    """A step as the flow wrote it (`graft_dsl.python.calls`)."""
+
+    name: str
+    arguments: dict[str, Any]
+    duration: Any  # of a plain sleep, or else None
+
+    @property
+    def allows_pickle(self) -> bool: ...
+
+    def identity(self) -> str: ...
+
+    def summary(self) -> str: ...
+
+    def add_undo(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]: ...
+
+    def bind_param(self, argument: str, param: str) -> None: ...
+
+    def restore(self, value: Any, decoder: Decoder) -> Any: ...
+
+
+class CallOutcome(NamedTuple):
+    ordinal: int
+    value: Any = None
+    error: BaseException | None = None
+    is_cancelled: bool = False
+    is_irrevocable: bool = False
+
+
+@define(eq=False)
+class PendingCall:
+    """A call that has not finished. It is awaited through `waiter`, unless it is the `timer` of a callback."""
+
+    spec: Any
+    stored: dict[str, Any]  # its arguments, until it is recorded
+    line: str
+    record: Call | None = None
+    number: int = 0  # in the order of starting
+    ordinal: int = 0  # once it is recorded
+    path: str = ""
+    cancelled_at: int = 0
+    waiter: StepWaiter | None = None
+    timer: asyncio.TimerHandle | None = None
+    task: Task | None = None  # that has set the timer
+    nursery: str = ""
+    after: tuple[int, ...] = ()
+
+    def locate(self, task: Task | None) -> None:
+        """Note where in the graph a task makes the call."""
+        if task is not None:
+            self.nursery, self.after = task.nursery[:MAX_TEXT], tuple(islice(task.frontier, MAX_EDGES))
+
+    def describe(self) -> str:
+        assert self.record is not None
+        return describe_call(self.record)
+
+
+def describe_call(call: Call) -> str:
+    return f"{call.name}({call.summary}) at {call.line}"
+
+
+class StepLoop(FlowLoop):
+    """An event loop that knows which steps have been awaited. A subclass records their calls."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.cancelled_at = 0  # the position of the latest cancellation of a call
+        self._numbers = count(1)
+        self._unawaited: dict[int, tuple[str, str, int]] = {}  # name, line, and `cancellations` when it was created
+        self._dropped: list[int] = []
+
+    def add_arguments(self, call: PendingCall, arguments: dict[str, Any]) -> None:
+        raise NotImplementedError
+
+    def start_call(self, call: PendingCall, task: Task | None) -> None:
+        raise NotImplementedError
+
+    def cancel_call(self, call: PendingCall) -> None:
+        raise NotImplementedError
+
+    def map(self, name: str, items: Mapping[Any, Step], is_dict: bool, options: Mapping[str, Any]) -> Map:
+        return Map(self, name, items, is_dict, options)
+
+    def task_created(self, creator: Task) -> None:
+        """Cancel a task again if it has swallowed a scope's cancellation, and now starts tasks outside the scope."""
+        if scopes.cancelled_scope(creator) and scopes.handled_cancellation() is None:
+            scopes.deliver(self, creator, again=True)
+
+    def step_created(self, name: str) -> int:
+        number = next(self._numbers)
+        self._unawaited[number] = (name, self.user_line(), self.cancellations)
+        return number
+
+    def step_awaited(self, number: int) -> None:
+        self._unawaited.pop(number, None)
+
+    def step_dropped(self, number: int) -> None:
+        if number in self._unawaited:
+            self._dropped.append(number)
+
+    def find_unawaited(self) -> FlowError | None:
+        """Return the error for a step that was not awaited, unless a cancellation may have prevented that."""
+        numbers, self._dropped = self._dropped if self.tasks else list(self._unawaited), []
+        for name, line, cancellations in map(self._unawaited.pop, numbers):
+            if cancellations == self.cancellations:
+                hint = f"write `await {name}(…)`, or run it concurrently with `nursery.start_soon({name}, …)`"
+                return FlowError(f"the step `{name}` at {line} was never awaited", hint=hint)
+        return None
+
+
 class _Awaitable(Coroutine[Any, Any, Any]):
     """A coroutine that fails its flow if it is never awaited, and has a deterministic hash."""
 
-    def __init__(self, execution: Execution, name: str) -> None:
+    def __init__(self, execution: StepLoop, name: str) -> None:
         self._execution, self._name = execution, name
         self._coroutine: Coroutine[Any, Any, Any] | None = None
         self._number = execution.step_created(name)
@@ -88,7 +201,7 @@ class _Awaitable(Coroutine[Any, Any, Any]):
 
 
 class Step(_Awaitable):
-    def __init__(self, execution: Execution, call: PendingCall) -> None:
+    def __init__(self, execution: StepLoop, call: PendingCall) -> None:
         super().__init__(execution, call.spec.name)
         self._call = call
 
@@ -108,7 +221,7 @@ def _yield() -> Generator[None]:
     yield
 
 
-async def _run_step(execution: Execution, call: PendingCall) -> Any:
+async def _run_step(execution: StepLoop, call: PendingCall) -> Any:
     loop, task = scopes.current_task(call.spec.name)
     if task.interruption or scopes.cancelled_scope(task):
         await _yield()  # after a `throw`, `sys.exception()` misses what the outer frames are handling
@@ -160,7 +273,7 @@ class Map(_Awaitable):
     """The steps of `.map()`. Its result is a list or a dict, like its items."""
 
     def __init__(
-        self, execution: Execution, name: str, steps: Mapping[Any, Step], is_dict: bool, options: Mapping[str, Any]
+        self, execution: StepLoop, name: str, steps: Mapping[Any, Step], is_dict: bool, options: Mapping[str, Any]
     ) -> None:
         super().__init__(execution, name)
         self._steps, self._is_dict = steps, is_dict
@@ -194,9 +307,3 @@ class Map(_Awaitable):
         if len(errors) > self._tolerance:
             raise errors[0]
         return results if self._is_dict else list(results.values())
-
-
-def interrupt_creator(execution: Execution, task: Task) -> None:
-    """Cancel a task again if it has swallowed a scope's cancellation, and now starts tasks outside the scope."""
-    if scopes.cancelled_scope(task) and scopes.handled_cancellation() is None:
-        scopes.deliver(execution, task, again=True)

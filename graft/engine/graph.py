@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence, Set
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
@@ -18,9 +18,6 @@ from graft.plan.placement import anchor_names
 from graft.plan.pools import CLUSTER_PREFIX, key_text
 from graft.plan.quantities import Amounts
 from graft.plan.undo_blocks import undo_block, undoable
-
-if TYPE_CHECKING:
-    from graft.engine.journal import Journal
 
 NEED: Final = 0  # counts towards the join rule
 AFTER: Final = 1  # only orders
@@ -104,7 +101,7 @@ class BlockGraph:
     origins: Sequence[int] = ()  # in an undo block: the ordinal that each node undoes
     checks: Mapping[int, int] = field(factory=dict, hash=False)  # node -> the block of its `check`
     is_async: bool = False  # it is an async flow, or undoes one
-    journal: Journal | None = field(default=None, eq=False, repr=False)  # the calls that extend such a block in a scope
+    journal: Any = field(default=None, eq=False, repr=False)  # the `Journal` whose calls extend such a block in a scope
     declared: BlockGraph | None = field(default=None, eq=False, repr=False)  # the graph that they extend
 
     @property

@@ -22,8 +22,9 @@ from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from trio.abc import AsyncResource
+
     from graft.worker.hosts.pool import HostedWorker
-    from graft.worker.kinds.async_flows import FlowHosts
     from graft.worker.kinds.http_client import HttpClient
 
 
@@ -94,14 +95,14 @@ class WorkerResources:
         self.isolated_slots = trio.CapacityLimiter(settings.isolated_limit)
         self.http_client: HttpClient | None = None  # created lazily
         self.http_client_lock = trio.Lock()
-        self.flow_hosts: FlowHosts | None = None  # created lazily
+        self.flow_hosts: AsyncResource | None = None  # the coroutines of async flows, from the first one on
         self.seen_runs = set[tuple[str, int]]()  # (run id, generation) pairs that have run Python here
 
     async def close(self) -> None:
         if self.hosts is not None:  # first, because its task ignores cancellation
             await self.hosts.kill()
         if self.flow_hosts is not None:
-            await self.flow_hosts.close()
+            await self.flow_hosts.aclose()
         self.watchdog.close()
         self.output_capture.close()
         await close_pools(self.supervisor)

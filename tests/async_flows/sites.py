@@ -1,4 +1,7 @@
-"""In-process clusters that run the async flows of a test module, and the probes that its tasks report to."""
+"""In-process clusters that run the async flows of a test module, and the probes that its tasks report to.
+
+Their clock skips idle time, like Trio's autojump, so a sleep is virtual.
+"""
 
 import math
 from collections import defaultdict

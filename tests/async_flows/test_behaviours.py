@@ -1,4 +1,7 @@
-"""The guarantees of async flows, on one member and on three. Those about code and directories have their own files."""
+"""The guarantees of async flows, on one member and on three. Those about code and directories have their own files.
+
+Sleeps are virtual: the clock skips idle time, like Trio's autojump.
+"""
 
 import asyncio
 import dataclasses
@@ -29,7 +32,7 @@ from tests.async_flows.sites import eviction, local, probe, site, steady_clock  
 from tests.async_flows.tasks import Declined, ShopError, decline, echo, gated, key_of, revert
 from tests.support.waiting import never, until
 
-# ruff: noqa: F811, ASYNC110, ASYNC124, ASYNC210, ASYNC220, ASYNC221, ASYNC251, ASYNC102, ASYNC103, ASYNC104, ASYNC120
+# ruff: noqa: F811, ASYNC110, ASYNC124, ASYNC210, ASYNC251, ASYNC102, ASYNC103, ASYNC104, ASYNC120
 
 # 1. Crashes
 
@@ -322,7 +325,7 @@ async def mistaken(mistake: str):
         elif mistake == "connection":
             await asyncio.open_connection("127.0.0.1", probe.values["port"])
         elif mistake == "subprocess":
-            subprocess.Popen(["true"])
+            subprocess.run(["true"], check=False)  # noqa: ASYNC221
         elif mistake == "thread":
             threading.Thread(target=print).start()
         elif mistake == "to_thread":

@@ -257,6 +257,18 @@ async def test_a_map_tolerates_failures_or_raises_the_first(local, eviction):
     assert "decline d" not in probe.calls
 
 
+@flow
+async def failing_branch():
+    async with graft.open_nursery() as nursery:
+        nursery.start_soon(decline, "visa")
+
+
+async def test_a_failed_branch_shows_the_line_of_its_nursery(local):
+    error = await local.fail(failing_branch)
+    assert (error.type, error.cause[0].node) == ("python.Declined", "decline")
+    assert "in failing_branch" in error.detail
+
+
 # Sub-flows and limits
 
 

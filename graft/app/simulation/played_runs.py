@@ -281,7 +281,11 @@ class PlayedWorld(CaseWorld):
         mock = self._mock_of(mocked.name, function)
         settings = self.scenario.simulation.mocks.get(mocked.name)
         name = getattr(function.function, "__name__", "")
-        if settings is None and name not in self.scenario.planned and self._mocks.tables.get(name, {}).keys() - {"returns"}:
+        if (
+            settings is None
+            and name not in self.scenario.planned
+            and self._mocks.tables.get(name, {}).keys() - {"returns"}
+        ):
             raise UsageError(f"the mock of `{name}` does not apply to its step", hint=f'use the key "{mocked.name}"')
         is_real = mock is msgspec.UNSET and (
             is_validator(node.name)

@@ -18,7 +18,8 @@ import msgspec
 from attrs import Factory, define
 
 import graft.flow_runtime as flow_runtime
-from graft.async_flows.execution import Diverged, Report, describe_call
+from graft.async_flows.execution import Diverged, Report
+from graft.async_flows.steps import describe_call
 from graft.expressions import ProgramCache
 from graft.plan import Node
 from graft.plan.calls import JournalPage, PageEntry

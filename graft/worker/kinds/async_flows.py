@@ -24,8 +24,8 @@ import msgspec
 import trio
 
 import graft.flow_runtime as flow_runtime
-from graft.async_flows.exceptions import StepFailed, chain_of, origin_of, store_exception
-from graft.async_flows.execution import Diverged, Execution, FlowError, Report
+from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
+from graft.async_flows.execution import Diverged, Execution, Report
 from graft.errors import StorageError, UsageError
 from graft.ids import StepKey
 from graft.plan.actions import PythonAction
@@ -178,7 +178,7 @@ class FlowHost:
         self.log.note(f"warning: {text}")
 
 
-class FlowHosts:
+class FlowHosts(trio.abc.AsyncResource):
     """A worker's suspended coroutines. Its methods must be called on the Trio thread."""
 
     def __init__(self, resources: WorkerResources) -> None:
@@ -194,7 +194,7 @@ class FlowHosts:
         return host
 
     def put(self, key: tuple[str, StepKey], host: FlowHost, *, needs_page: bool = False) -> None:
-        """Cache a coroutine. One that is replaying is kept beyond the limit, or replays could evict each other forever."""
+        """Cache a coroutine. One that is replaying is kept beyond the limit, or replays could evict each other."""
         if (other := self._hosts.pop(key, None)) is not None:  # from a stale attempt
             self.discard(other)
         self._hosts[key], now = host, trio.current_time()
@@ -211,7 +211,7 @@ class FlowHosts:
         with trio.move_on_after(yield_seconds()):
             await trio.to_thread.run_sync(host.close, abandon_on_cancel=True, limiter=self.threads)
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         hosts, self._hosts = list(self._hosts.values()), {}
         with trio.move_on_after(CLOSE_SECONDS):
             await trio.to_thread.run_sync(_close_all, hosts, abandon_on_cancel=True)
@@ -232,7 +232,7 @@ def yield_seconds() -> float:
 async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outcome:
     """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
     assignment, resources = attempt.assignment, attempt.resources
-    if resources.flow_hosts is None:
+    if not isinstance(resources.flow_hosts, FlowHosts):
         resources.flow_hosts = FlowHosts(resources)
     hosts, key = resources.flow_hosts, (assignment.run_id, assignment.key)
     page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
@@ -336,6 +336,9 @@ def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
     failure = to_failure(error, attempt.assignment.base, attempt.cause)
     raised = failure.exception
     frames = format_frames(None if raised is None else raised.__traceback__, attempt.assignment.base)
+    if not frames:  # a task that is a branch of its own has raised it
+        frames = format_frames(error.__traceback__, attempt.assignment.base)
+        failure.detail = f"{failure.detail}\n{frames}".strip("\n")
     if isinstance(raised, FlowError):
         return StepFailure("flow", raised.message, "\n".join(filter(None, (frames, raised.hint))))
     if isinstance(raised, StepFailed):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -286,9 +287,7 @@ def upgrade(
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
         if plan_only and not any(map(is_async, compiled.plan.blocks)):  # a replay needs a worker
-            for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
-                note(line)
-            return exit_codes.SUCCEEDED
+            return _print_preview(location, run, compiled, keep)
         from graft.app.analysis.upgrade_files import stale_warning
         from graft.app.flows.validated_params import plan_for_cluster
         from graft.cli.session import attach_to_run, run_with_service
@@ -323,18 +322,16 @@ def upgrade(
             elif summary.paused == MANUAL:
                 note(f"run {moved[0]} is still paused: `graft resume {moved[0]}{location.flags}` continues it")
                 return exit_codes.SUCCEEDED
-            return await attach_to_run(
-                engine,
-                moved[0],
-                interrupts,
-                as_json=as_json,
-                wait=not no_wait,
-                since=since,
-                flags=location.flags,
-                verbosity=verbosity,
-            )
+            attach = partial(attach_to_run, as_json=as_json, wait=not no_wait, since=since, verbosity=verbosity)
+            return await attach(engine, moved[0], interrupts, flags=location.flags)
 
         return run_with_service(location, interrupts, body)
+
+
+def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple[str, ...]) -> int:
+    for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
+        note(line)
+    return exit_codes.SUCCEEDED
 
 
 def _load_target(location: Location, name: str, *, allow_outside: bool, no_bundle: bool) -> Compiled:

@@ -1,0 +1,47 @@
+"""The line of user code, as `file:number`, at which a flow makes a call or waits."""
+
+from __future__ import annotations
+
+import os
+from functools import cache
+from types import CodeType, FrameType
+from typing import Any, Final
+
+from graft.usercode.source_tracking import is_project_code
+
+_PACKAGES: Final = ("graft", "graft_dsl", "asyncio", "contextlib")
+
+
+def calling_line(frame: FrameType | None, stop: CodeType) -> str:
+    """Return the innermost line of the project in a stack up to `stop`, or else that of a library, or ""."""
+    innermost = ""
+    while frame is not None and frame.f_code is not stop:
+        if not _is_runtime(frame):
+            if _is_project_file(frame.f_code.co_filename):
+                return _location(frame)
+            innermost = innermost or _location(frame)
+        frame = frame.f_back
+    return innermost
+
+
+def suspended_line(coroutine: Any) -> str:
+    """Return the innermost line of the project at which a coroutine waits, or ""."""
+    line = ""
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        if not _is_runtime(frame) and _is_project_file(frame.f_code.co_filename):
+            line = _location(frame)
+        coroutine = coroutine.cr_await
+    return line
+
+
+def _is_runtime(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__", "").partition(".")[0] in _PACKAGES
+
+
+@cache
+def _is_project_file(file: str) -> bool:
+    return is_project_code(file) and not file.startswith(("<frozen", "<string>"))
+
+
+def _location(frame: FrameType) -> str:
+    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
