@@ -8,27 +8,27 @@ import graft
 from graft import Context, flow, signal, task
 
 
-@task
+@task(effect="idempotent")
 def reserve(ctx: Context, item: str) -> None:
     post("reserve", item, ctx.idempotency_key)
 
 
-@task
+@task(effect="idempotent")
 def release(ctx: Context, item: str) -> None:
     post("release", item, ctx.idempotency_key)
 
 
-@task
+@task(effect="idempotent")
 def capture(ctx: Context, payment: str) -> None:
     post("capture", payment, ctx.idempotency_key)
 
 
-@task
+@task(effect="idempotent")
 def refund(ctx: Context, payment: str) -> None:
     post("refund", payment, ctx.idempotency_key)
 
 
-@task
+@task(effect="idempotent")
 def ship(ctx: Context, item: str) -> None:
     post("ship", item, ctx.idempotency_key)
 

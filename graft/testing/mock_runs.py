@@ -20,7 +20,8 @@ from graft.app.simulation.played_runs import (
     play_flow,
     restore_result,
 )
-from graft.errors import GraftError
+from graft.errors import GraftError, UsageError
+from graft.sim.flow.invariants import StepMeasures
 
 
 @frozen
@@ -46,9 +47,15 @@ class PlayedRun:
     steps: Mapping[str, str]
     seconds: float
     story: tuple[str, ...]
-    calls: tuple[StepCall, ...]
-    _flow: NamedFlow = field(repr=False, eq=False)
-    _world: PlayedWorld = field(repr=False, eq=False)
+    _deeds: StepMeasures = field(repr=False, eq=False)
+    _names: frozenset[str] = field(repr=False, eq=False)
+    calls: tuple[StepCall, ...] = ()
+    _played: tuple[NamedFlow, PlayedWorld] | None = field(default=None, repr=False, eq=False)
+
+    def _source(self) -> tuple[NamedFlow, PlayedWorld]:
+        if self._played is None:
+            raise UsageError("only a run that `play` has returned knows this")
+        return self._played
 
     def result(self) -> Any:
         """Return what the flow has returned, or raise the exception that it has failed with.
@@ -56,37 +63,38 @@ class PlayedRun:
         Raises:
             GraftError: If the run has not finished, or has neither a result nor an error.
         """
-        if (error := self._world.exception()) is not None:
+        flow, world = self._source()
+        if (error := world.exception()) is not None:
             raise error
         if self.status != "succeeded":
             raise GraftError(f"the run is {self.status}, so it has no result", hint=self.story[-1])
-        return restore_result(self._flow, self._world, self.outputs)
+        return restore_result(flow, world, self.outputs)
 
     def arguments(self, step: StepName) -> list[dict[str, Any]]:
         """Return the arguments of each attempt of a step. See `StepCall`."""
-        return [call.arguments for call in self._world.calls_of(step)]
+        return [call.arguments for call in self._source()[1].calls_of(step)]
 
     def count(self, step: StepName) -> int:
         """Count a step's side effects. Effects with the same idempotency key count once."""
-        return sum(map(self._world.checker.measures.count, self._names(step)))
+        return sum(map(self._deeds.count, self._steps(step)))
 
     def effects(self, step: StepName) -> int:
         """Count a step's side effects, including repeats."""
-        return sum(map(self._world.checker.measures.effects, self._names(step)))
+        return sum(map(self._deeds.effects, self._steps(step)))
 
     def attempts(self, step: StepName) -> int:
         """Count a step's attempts."""
-        return sum(map(self._world.checker.measures.attempts, self._names(step)))
+        return sum(map(self._deeds.attempts, self._steps(step)))
 
     def in_order(self, first: StepName, second: StepName) -> bool:
         """Return whether `first` took effect before `second`, or `second` never took effect."""
-        is_in_order, earlier = self._world.checker.measures.is_in_order, self._names(first) or [""]
-        return all(any(is_in_order(name, later) for name in earlier) for later in self._names(second))
+        is_in_order, earlier = self._deeds.is_in_order, self._steps(first) or [""]
+        return all(any(is_in_order(name, later) for name in earlier) for later in self._steps(second))
 
-    def _names(self, step: StepName) -> list[str]:
+    def _steps(self, step: StepName) -> list[str]:
         if isinstance(step, str):
-            return [self._world.check_name(step)]
-        return sorted({call.step for call in self._world.calls_of(step)})
+            return [step if step in self._names else self._source()[1].check_name(step)]
+        return sorted({call.step for call in self._source()[1].calls_of(step)})
 
 
 def play(
@@ -131,6 +139,7 @@ def play(
         seconds=result.seconds,
         story=tuple(line.text for line in result.run.story),
         calls=tuple(world.calls),
-        flow=flow,
-        world=world,
+        deeds=world.checker.measures,
+        names=frozenset(world.scenario.planned),
+        played=(flow, world),
     )

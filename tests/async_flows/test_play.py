@@ -299,3 +299,17 @@ def test_a_flow_cannot_swallow_the_errors_of_a_test():
 def test_mistakes_in_a_test_are_reported(options, message):
     with pytest.raises((UsageError, InvalidFlow), match=message):
         play(order, **options)
+
+
+@task(runs_on={"gpu": "*"}, resources={"cpu": 64})
+def train() -> int:
+    return 1
+
+
+@flow
+async def training() -> int:
+    return await train()
+
+
+def test_a_call_needs_no_matching_member():
+    assert play(training, real=True).result() == 1

@@ -2,8 +2,8 @@
 
     python -m tests.bench.bench_async [speed] [history] [memory] [--rounds 5] [--waiting 20000]
 
-Steps are async functions that add one, and every result is checked. Both systems have default settings and sync to disk.
-They take turns in each round, after one run of each flow, and the medians are reported.
+Steps are async functions that add one, and every result is checked. Both systems have default settings and sync to
+disk. They take turns in each round, after one run of each flow, and the medians are reported.
 """
 
 from __future__ import annotations

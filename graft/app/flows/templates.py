@@ -20,7 +20,7 @@ from graft.app.flows.python_flows import build_in_process, inspection, python_ta
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.errors import InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
-from graft.plan import Node, Plan, Tree, encode
+from graft.plan import Block, Node, Plan, Tree, encode
 from graft.plan.actions import FlowAction, PythonAction
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
@@ -151,9 +151,17 @@ def _compile(
     plan = compiled.plan
     root = evolve(plan.root, nodes=(_with_arguments(plan.root.nodes[0], spec),), outputs=None)
     plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
-    if recorder is not None:
+    if recorder is not None:  # the simulated members were set up before these needs were known
+        plan = evolve(plan, blocks=tuple(map(_placed_anywhere, plan.blocks)))
         recorder.compiled(plan, compiled.simulation, spec.options.get("returns"))
     return plan
+
+
+def _placed_anywhere(block: Block) -> Block:
+    def anywhere(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
+        return tuple(evolve(node, runs_on=(), resources=()) for node in nodes)
+
+    return evolve(block, nodes=anywhere(block.nodes), finals=anywhere(block.finals))
 
 
 def _declare(spec: StepSpec) -> None:
