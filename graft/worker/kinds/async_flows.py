@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -38,7 +39,6 @@ from graft.worker.assignment import Outcome
 from graft.worker.attempt import NO_LOG
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.artifacts import storage_failure
-from graft.worker.kinds.functions import load_function
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
@@ -229,7 +229,7 @@ def yield_seconds() -> float:
         return YIELD_SECONDS
 
 
-async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outcome:
+async def run_activation(attempt: RunningAttempt, load: Callable[[], PythonFunction]) -> Outcome:
     """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
     assignment, resources = attempt.assignment, attempt.resources
     if not isinstance(resources.flow_hosts, FlowHosts):
@@ -238,9 +238,9 @@ async def run_activation(attempt: RunningAttempt, action: PythonAction) -> Outco
     page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
     host = hosts.take(key, page)
     if host is None:
-        function = load_function(attempt, action)
+        function = load()
         if function.flow is None:
-            raise StepFailure("python.TypeError", f"`{action.target}` is not an `async def` with `@flow`")
+            raise StepFailure("python.TypeError", f"`{assignment.node.action.summary()}` is not an `async def` with `@flow`")
         hook_libraries()
         host = FlowHost(attempt, function, function.flow, page)
     try:

@@ -88,7 +88,7 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
     if action.role == "flow":
         from graft.worker.kinds.async_flows import run_activation
 
-        return await run_activation(attempt, action)
+        return await run_activation(attempt, lambda: load_function(attempt, action))
     function = load_function(attempt, action)
     if function.flow is not None:
         raise StepFailure("python.TypeError", f"`{action.target}` is a flow, not a task", "name it with the key `flow`")
