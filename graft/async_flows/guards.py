@@ -2,19 +2,25 @@
 
 An audit hook observes the calls themselves, so it does not matter which library makes them. Imports and log handlers
 are exempt: neither affects the flow's result. Files and clocks are left to the replay check and the simulator.
+
+Python only warns of a coroutine that is never awaited. In a flow, that skips steps or makes a condition true.
 """
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
-from collections.abc import Iterator
+import warnings
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from types import FrameType
 from typing import Any, Final
 
 from graft.async_flows.loop import IN_A_TASK, FlowLoop
+from graft.async_flows.source_lines import project_line
 
 _FORBIDDEN: Final = {
     **dict.fromkeys(
@@ -31,12 +37,24 @@ _FORBIDDEN: Final = {
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
     **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
 }
+UNAWAITED_HOOK: Final = "_warn_unawaited_coroutine"  # the interpreter looks it up in `warnings`
 _thread: Final = threading.local()
+_phases: Final = OrderedDict.fromkeys(("start", "stop"))  # of the garbage collector, the next one first
 
 
 @cache
 def _install() -> None:
     sys.addaudithook(_audit)
+    gc.callbacks.append(_phases.move_to_end)  # a callback in Python would break concurrent `ast.parse` before 3.11.8
+    vars(warnings)[UNAWAITED_HOOK] = partial(_report_unawaited, getattr(warnings, UNAWAITED_HOOK))
+
+
+def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
+    loop = getattr(_thread, "loop", None)
+    if loop is None or next(iter(_phases)) == "stop" or not coroutine.cr_origin:  # it may be another flow's
+        warn(coroutine)
+    elif line := project_line(*coroutine.cr_origin[0][:2]):
+        loop.coroutine_dropped(coroutine.__name__, line)
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
@@ -61,7 +79,10 @@ def guarding(loop: FlowLoop | None) -> Iterator[None]:
     """Apply the guards to this thread on behalf of a flow's loop, or with None, lift them."""
     _install()
     outer, _thread.loop = getattr(_thread, "loop", None), loop
+    depth = sys.get_coroutine_origin_tracking_depth()  # of this thread
+    sys.set_coroutine_origin_tracking_depth(depth or 1)
     try:
         yield
     finally:
+        sys.set_coroutine_origin_tracking_depth(depth)
         _thread.loop = outer

@@ -160,6 +160,10 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     def task_created(self, creator: Task) -> None:
         raise NotImplementedError
 
+    def coroutine_dropped(self, name: str, line: str) -> None:
+        """Handle a coroutine that user code has created at `line`, and has dropped without awaiting it."""
+        raise NotImplementedError
+
     def refuse(self, problem: str, hint: str) -> NoReturn:
         """Fail the flow, whether or not it catches the exception that this raises."""
         raise NotImplementedError

@@ -34,6 +34,11 @@ def suspended_line(coroutine: Any) -> str:
     return line
 
 
+def project_line(file: str, number: int) -> str:
+    """Return a location if it is in the project, or else ""."""
+    return f"{os.path.basename(file)}:{number}" if _is_project_file(file) else ""
+
+
 def _is_runtime(frame: FrameType) -> bool:
     return frame.f_globals.get("__name__", "").partition(".")[0] in _PACKAGES
 

@@ -97,6 +97,7 @@ class StepLoop(FlowLoop):
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self.cancelled_at = 0  # the position of the latest cancellation of a call
+        self.has_failed_call = False
         self._numbers = count(1)
         self._unawaited: dict[int, tuple[str, str, int]] = {}  # name, line, and `cancellations` when it was created
         self._dropped: list[int] = []
@@ -130,13 +131,19 @@ class StepLoop(FlowLoop):
         if number in self._unawaited:
             self._dropped.append(number)
 
+    def coroutine_dropped(self, name: str, line: str) -> None:
+        # After an error or a cancellation, only a coroutine that is dropped where it was created is surely a mistake.
+        if line == self.user_line() or not (self.cancellations or self.has_failed_call or sys.exception()):
+            self._unawaited[number := next(self._numbers)] = (name, line, self.cancellations)
+            self._dropped.append(number)
+
     def find_unawaited(self) -> FlowError | None:
         """Return the error for a step that was not awaited, unless a cancellation may have prevented that."""
         numbers, self._dropped = self._dropped if self.tasks else list(self._unawaited), []
         for name, line, cancellations in map(self._unawaited.pop, numbers):
             if cancellations == self.cancellations:
                 hint = f"write `await {name}(…)`, or run it concurrently with `nursery.start_soon({name}, …)`"
-                return FlowError(f"the step `{name}` at {line} was never awaited", hint=hint)
+                return FlowError(f"the call of `{name}` at {line} was never awaited", hint=hint)
         return None
 
 
@@ -251,6 +258,7 @@ async def _run_step(execution: StepLoop, call: PendingCall) -> Any:
         else:
             raise cancelled
     if outcome.error is not None:
+        execution.has_failed_call = True
         raise outcome.error
     return outcome.value
 

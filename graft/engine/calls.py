@@ -16,7 +16,7 @@ Invariants
 * While the function is suspended, it has seen every event, and at least one of its calls is live.
 * The journal determines the state of the coroutine. Whatever breaks that (a retry, an upgrade, a restart) starts a new
   *epoch*, and an activation from another epoch is discarded.
-* A signal is received once. If the function cancels a wait that has been answered, the signal returns to the buffer.
+* Signals are received once, one at a time. If the function cancels an answered wait, its signal returns to the buffer.
 * No function continues past a `once` step that may or may not have happened (`State.may_continue`).
 
 Restarts
@@ -33,7 +33,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from graft.engine import steps
-from graft.engine.commands import AttemptSettled
+from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
 from graft.engine.operations import answers
 from graft.engine.records import (
@@ -176,6 +176,7 @@ def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None
         has_removed=any(removed.values()),
         receipts=tuple(receipt for receipt in history_of(scope).receipts if receipt.position > activation.seen),
     )
+    answers.offer_soon(s, s.run_of(scope))
     is_idle = activation.seen == journal.events
     step.lost, step.is_resumed = (
         0,
@@ -253,8 +254,17 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
         s.move(step, "join")  # its check would look for another idempotency key, so only a user can decide
         s.move(step, "doubt", EARLIER_GENERATION)
         s.call_hook("waiting", s.run_of(step), step)
+    elif _signal_of(s, step):  # it needs no decision, so all the waits of an activation start together
+        s.move(step, "join")
+        step.started_wall = s.meta.clock
+        s.agenda.append((steps.WAIT, (step, Decision(scope.no, ordinal, "wait"))))
     else:
         steps.become_ready(s, step)
+
+
+def _signal_of(s: State, step: Step) -> str:
+    action = s.node_of(step).action
+    return action.signal if isinstance(action, WaitAction) else ""
 
 
 def _had_effect(s: State, scope: Scope, ordinal: int) -> bool:
@@ -287,15 +297,17 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
 
 def call_finished(s: State, scope: Scope, step: Step) -> None:
     """Pass the end of a call to the function, unless that has finished or does not wait for it."""
-    function, journal = function_of(s, scope), s.journal_of(scope)
+    function, journal, signal = function_of(s, scope), s.journal_of(scope), _signal_of(s, step)
+    if signal:  # another flow may be next in line for it
+        answers.offer_soon(s, s.run_of(scope))
     if function is None or function.status in FINAL:
         return
     is_withdrawn = step.status == "cancelled" and step.reason in (CANCELLED_BY_FLOW, scope.reason)
     if is_withdrawn and journal.calls[step.ordinal].call.is_deadline:
         return
     append(s, scope, Entry("finish", step.ordinal, s.meta.clock))
-    if step.answer and isinstance(action := s.node_of(step).action, WaitAction) and action.signal:
-        receipt = Receipt(journal.events, step.ordinal, action.signal, step.answer, step.out, step.reason)
+    if step.answer and signal:
+        receipt = Receipt(journal.events, step.ordinal, signal, step.answer, step.out, step.reason)
         update(s, scope, receipts=(*history_of(scope).receipts, receipt))
     wake(s, scope)
 

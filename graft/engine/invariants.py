@@ -12,6 +12,7 @@ from typing import Final
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import JOB, Requirements
 from graft.engine.items import ends_batch
+from graft.engine.operations import answers
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
@@ -288,9 +289,10 @@ def answers_are_delivered(s: State) -> None:
         if step.awaits_answer:
             signal = step.reason.removeprefix(SIGNAL)
             to = signal if signal != step.reason else f"{step.scope}/{step.ordinal}"
-            assert all(answer.to != to for answer in s.runs[step.run].buffered_answers), (
-                f"{step} waits for a buffered answer"
-            )
+            is_buffered = any(answer.to == to for answer in s.runs[step.run].buffered_answers)
+            first = s.listeners.peek(step.run, to) if is_buffered else None
+            is_held = first is not None and answers.is_held(s, s.steps[first])
+            assert is_held or not is_buffered, f"{step} waits for a buffered answer"
             if to == signal:
                 waiting.setdefault((step.run, to), []).append((step.position, key))
     for line, expected in waiting.items():

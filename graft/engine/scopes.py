@@ -721,6 +721,7 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.CHECK: uncertainty.start_check,
     steps.ACQUIRE_KEY: concurrency.acquire,
     steps.WAIT: answers.start_wait,
+    steps.OFFER: answers.offer,
     steps.EXPAND: expansion.start_added,
     steps.EXPAND_AGAIN: expansion.restart_added,
     steps.ACTIVATED: calls.settle,

@@ -120,7 +120,7 @@ class Listeners:
         return heap[0][1] if heap else None
 
     def peek(self, run: int, signal: str) -> StepKey | None:
-        """Like `first`, for a caller outside the engine: it adds nothing to the index."""
+        """Like `first`, but it adds nothing to the index."""
         return self.first(run, signal) if signal in self._heaps.get(run, ()) else None
 
     def waiting(self, run: int, signal: str) -> list[tuple[int, StepKey]]:

@@ -125,6 +125,7 @@ CANCEL: Final = "cancel"  # cancel a step
 WAIT: Final = "wait"  # wait for an approval or a signal
 EXPAND: Final = "expand"  # run added nodes
 EXPAND_AGAIN: Final = "expand_again"  # rerun previously added nodes
+OFFER: Final = "offer"  # deliver the buffered signals that async flows are ready for
 ACTIVATED: Final = "activated"  # record an activation of an async flow
 
 RESTART: Final = "again"

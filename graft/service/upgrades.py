@@ -71,7 +71,8 @@ def plan_upgrade(
         raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint)
     if run.status == "succeeded" and not (rerun or inside):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
-    description = f"upgraded {attribution}, from plan {short_hash(old)} to {short_hash(plan)}"
+    change = "to new code" if plan == old else f"from plan {short_hash(old)} to {short_hash(plan)}"
+    description = f"upgraded {attribution}, {change}"
     params = msgspec.json.encode(_migrate_params(values, run, old, flow))
     return plan, UpgradeRun(run.no, plan_hash(plan), run.generation, params, rerun, inside, base, description)
 

@@ -319,6 +319,10 @@ async def mistaken(mistake: str):
             echo("forgotten")
         elif mistake == "condition" and echo("forgotten"):
             pass
+        elif mistake == "helper" and cleaning_up():
+            await echo("wrong branch")
+        elif mistake == "sleep":
+            asyncio.sleep(1)
         elif mistake == "network":
             with socket.socket() as client:
                 client.connect(("127.0.0.1", probe.values["port"]))
@@ -340,7 +344,9 @@ async def mistaken(mistake: str):
 @pytest.mark.parametrize(
     ("mistake", "title", "hint"),
     [
-        ("dropped", "the step `echo` at test_behaviours.py:", "write `await echo(…)`"),
+        ("dropped", "the call of `echo` at test_behaviours.py:", "write `await echo(…)`"),
+        ("helper", "the call of `cleaning_up` at test_behaviours.py:", "write `await cleaning_up(…)`"),
+        ("sleep", "the call of `sleep` at test_behaviours.py:", "write `await sleep(…)`"),
         ("condition", "is used before it is awaited", "write `await echo(…)`"),
         ("network", "cannot use the network", "move it into a `@task`"),
         ("connection", "cannot use the network", "move it into a `@task`"),

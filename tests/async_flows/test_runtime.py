@@ -52,7 +52,7 @@ def decorated(connection, query):
 @flow
 async def signatures():
     return [
-        await variadic(1, (2,), timeout=3, timeout_="1m", colour={4}),
+        await variadic(1, (2,), timeout=3, timeout_=60, colour={4}, name="Ada", priority=3, from_="x"),
         await positional((1,), name="named"),
         await decorated("select"),
     ]
@@ -60,10 +60,38 @@ async def signatures():
 
 async def test_any_signature_gets_what_plain_python_would_pass(local):
     assert await local.run(signatures) == [
-        ((1, (2,)), 3, {"colour": {4}}),
+        ((1, (2,)), 3, {"colour": {4}, "name": "Ada", "priority": 3, "from_": "x"}),
         ((1,), 2, "named"),
         ("injected", "select"),
     ]
+
+
+def find(gate, ctx):
+    return f"found {gate}"
+
+
+def needs_more(gate, other): ...
+
+
+@flow
+async def attached(case: str):
+    if case == "once":
+        await variadic(effect="once")
+    if case == "undo":
+        await echo(1).undo(needs_more)
+    return await gated("charge", effect="once", timeout=1, check=find if case == "found" else needs_more)
+
+
+async def test_a_check_gets_the_arguments_that_it_names(local):
+    assert await local.run(attached, case="found") == "found charge"
+
+
+@pytest.mark.parametrize(
+    ("case", "title"), [("check", "argument `other`"), ("undo", "argument `other`"), ("once", "`**` parameter")]
+)
+async def test_a_call_that_would_fail_only_during_recovery_does_not_start(local, case, title):
+    assert title in (await local.fail(attached, case=case)).title
+    assert probe.calls == []
 
 
 @flow
@@ -148,6 +176,39 @@ async def test_a_signal_is_checked_against_the_step_that_waits_for_it(site):
         await site.runs.signal("r", "paid", {"cents": "x"})
     await site.runs.signal("r", "paid", {"cents": 5})
     assert await site.result() == Payment(5)
+
+
+@flow
+async def inbox(style: str):
+    received = []
+
+    async def receive(name, stop=None):
+        while True:
+            received.append((name, await signal(name)))
+            if stop is not None:
+                return stop()
+            if len(received) == 8:
+                nursery.cancel_scope.cancel()
+
+    await gated("start")
+    while len(received) < 8:
+        async with graft.open_nursery() as nursery:
+            for name in "abc":
+                nursery.start_soon(receive, name, nursery.cancel_scope.cancel if style == "race" else None)
+    return received
+
+
+@pytest.mark.parametrize("style", ["race", "listeners"])
+@pytest.mark.parametrize("early", [0, 5, 8])
+async def test_signals_with_different_names_keep_their_order(site, style, early):
+    sent = [(name, number) for number, name in enumerate("cbbacaab")]
+    await site.start(inbox, style=style)
+    for name, number in sent:
+        if number == early:
+            probe.open("start")
+        await site.runs.signal("r", name, number)
+    probe.open("start")
+    assert await site.result() == sent
 
 
 # asyncio

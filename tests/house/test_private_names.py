@@ -19,6 +19,7 @@ ATTRIBUTES = [
     "multiprocessing.pool:Pool._guarded_task_generation",
     "subprocess:_fork_exec",
     "typing:SupportsInt._is_protocol",
+    "warnings:_warn_unawaited_coroutine",
 ]
 VARIABLES = {
     "concurrent.futures.process": [r"self\._pending_work_items"],

@@ -152,8 +152,8 @@ def split_call(
     function: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_partial: bool = False
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split a call into the function's arguments and the step's options. Raises TypeError like the call itself."""
-    signature, names, _ = _signature(function)
-    own, options = _split_options(kwargs, names)
+    signature, names, accepts_any = _signature(function)
+    own, options = _split_options(kwargs, names, accepts_any=accepts_any)
     if signature is None:
         return {str(index): value for index, value in enumerate(args)} | own, options
     try:
@@ -164,13 +164,23 @@ def split_call(
     return {name: value for name, value in bound.items() if name != rest} | bound.get(rest, {}), options
 
 
-def _split_options(kwargs: dict[str, Any], params: Iterable[str]) -> tuple[dict[str, Any], dict[str, Any]]:
+def _split_options(
+    kwargs: dict[str, Any], params: Iterable[str], *, accepts_any: bool = False
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Separate the options. A function gets every keyword that it accepts, unless that is an option with a `_`."""
     unknown = [key for key in kwargs if key not in params]
     if not unknown:
         return kwargs, {}
     from graft_dsl.grammar.keys import MODIFIERS  # lazy: most calls have no options
 
-    options = [key for key in unknown if key.endswith("_") or key == "name" or (key in MODIFIERS and key != "affinity")]
+    if accepts_any:
+        options = [key for key in unknown if key.endswith("_") and (key == "name_" or key[:-1] in MODIFIERS)]
+        if "effect" in unknown and isinstance(kwargs["effect"], str) and kwargs["effect"] == "once":
+            _refuse('`effect="once"` would be passed to the function\'s `**` parameter', 'write `effect_="once"`')
+    else:
+        options = [
+            key for key in unknown if key.endswith("_") or key == "name" or key in MODIFIERS.keys() - {"affinity"}
+        ]
     own = {key: value for key, value in kwargs.items() if key not in options}
     return own, {key.rstrip("_"): kwargs[key] for key in options}
 
@@ -214,7 +224,9 @@ def call_builtin(verb: Callable[..., Any], name: str, payload: Any, keys: dict[s
 def call_map(target: Any, name: str, items: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Create a step for each item, and return the awaitable for all of them."""
     declared = {key: option.value for key, option in getattr(target, "_keys", {}).items() if key in MAP_OPTIONS}
-    options = declared | {key: kwargs.pop(key) for key in MAP_OPTIONS if key in kwargs}
+    params = _signature(target.function)[1] if hasattr(target, "_keys") else target.params or ()
+    names = [name for key in MAP_OPTIONS for name in (key, f"{key}_") if name in kwargs and name not in params]
+    options = declared | {name.rstrip("_"): kwargs.pop(name) for name in names}
     width, tolerate = options.get("max_parallel"), options.get("tolerate", 0)
     if width is not None and (type(width) is not int or width < 1):
         _refuse(f"invalid `max_parallel`: {width!r}", "use a positive integer")

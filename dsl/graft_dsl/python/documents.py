@@ -693,6 +693,8 @@ class _Writer:
                 return self.attached(value, at)
             case Duration() | DurationTemplate() if isinstance(value, timedelta):
                 return render_duration(round(value.total_seconds() * 1000))
+            case Duration() | DurationTemplate() if type(value) in (int, float) and 0 <= value < float("inf"):
+                return render_duration(round(value * 1000))
         is_template = not isinstance(shape, LITERAL)
         if is_template and (match := _find_template(value)) is not None:
             self.problems.append(

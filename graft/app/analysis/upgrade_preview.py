@@ -153,6 +153,6 @@ def describe_upgrade(
     """Describe what an upgrade will do. Raises RunConflict if `plan` belongs to a different flow."""
     if plan.name != view.name:
         raise RunConflict(f"run {view.run_id} belongs to the flow {view.name}, not {plan.name}")
-    hashes = f"from plan {short_hash(view.plan)} to {short_hash(plan)}"
+    hashes = "to new code" if plan == view.plan else f"from plan {short_hash(view.plan)} to {short_hash(plan)}"
     head = f"upgrade {view.run_id} ({view.name}) {hashes}, generation {view.generation + 1}"
     return [head, *describe_effects(list(upgrade_effects(view, plan, keep, stale)))]

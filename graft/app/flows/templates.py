@@ -26,6 +26,7 @@ from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named
+from graft.usercode.functions import inspect_function
 from graft.usercode.param_validators import ParamValidator
 from graft.usercode.signatures import signature
 from graft_dsl.compiler import compile_documents
@@ -149,7 +150,11 @@ def _compile(
         expected = f"; expected {first.wanted}" if first.wanted else ""
         raise UsageError(f"invalid step `{spec.name}`: {first.message}{expected}", hint=first.suggestion) from None
     plan = compiled.plan
-    root = evolve(plan.root, nodes=(_with_arguments(plan.root.nodes[0], spec),), outputs=None)
+    node = _with_arguments(plan.root.nodes[0], spec)
+    check, undo = (
+        _complete(other, spec, trees, functions) for other, trees in ((node.check, spec.trees()), (node.undo, {}))
+    )
+    root = evolve(plan.root, nodes=(evolve(node, check=check, undo=undo),), outputs=None)
     plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
     if recorder is not None:  # the simulated members were set up before these needs were known
         plan = evolve(plan, blocks=tuple(map(_placed_anywhere, plan.blocks)))
@@ -192,6 +197,23 @@ def _with_arguments(node: Node, spec: StepSpec) -> Node:
             )
     check, undo = node.check and _exact(node.check, {}), node.undo and _exact(node.undo, spec.trees(UNDO_PREFIX))
     return evolve(_exact(node, spec.trees()), check=check, undo=undo)
+
+
+def _complete(node: Node | None, spec: StepSpec, offered: dict[str, Tree], functions: Mapping[str, Any]) -> Node | None:
+    """Give a check or an undo the `offered` arguments that it names. Raises UsageError if it lacks a required one.
+
+    Otherwise that would show only during a recovery.
+    """
+    if node is None or not isinstance(node.action, PythonAction) or node.action.target not in functions:
+        return node
+    function, given = functions[node.action.target], {key[1] for key, _ in node.action.with_[1:]}
+    if "__wrapped__" in vars(function) or "0" in given:  # its signature does not tell
+        return node
+    params = inspect_function(node.action.target, function).params
+    for name in (name for name, param in params.items() if param.required and name not in given | offered.keys()):
+        hint = "a check can name the step's own parameters and `ctx`; give an undo its arguments: `.undo(function, x)`"
+        raise UsageError(f"`{function.__name__}` needs the argument `{name}`, which `{spec.name}` lacks", hint=hint)
+    return _exact(node, {name: tree for name, tree in offered.items() if name in params.keys() - given})
 
 
 def _exact(node: Node, trees: dict[str, Tree]) -> Node:

@@ -327,6 +327,7 @@ class Board:
 
     def _add(self, parent: Line, path: str, label: str, node: Node | None) -> Line:
         is_check = node is not None and parent.node is not None and node is parent.node.check
+        is_check |= parent.node is None and parent.status == "uncertain"  # events do not name the node of a call
         if not parent.is_scope and not is_check:
             self._count(parent, parent.status, parent.reason, -1)
             parent.is_dynamic = True

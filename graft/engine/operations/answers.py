@@ -3,6 +3,9 @@
 An approval is addressed to a step; a signal goes to its longest waiter. An early answer is buffered in the run until
 its wait starts. An early approval is dropped if the preceding work is rerun or changed.
 
+An async flow gets one signal at a time, and the next once it has reacted. Otherwise a flow that waits for several names
+would get them in the order of its waits, and not in the order of sending.
+
 The payload is stored under the digest of the answer's id, and a row in `keys` deduplicates it across restarts. Another
 row records that a step has prompted. Answered steps are evicted, so a second approval would otherwise be buffered for
 the next generation.
@@ -61,7 +64,7 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
         s.claim_id(_question_key(*key), run.generation)
     to = action.signal or _address(step.scope, step.ordinal)
     early = next((buffered for buffered in run.buffered_answers if buffered.to == to), None)
-    if early is not None:
+    if early is not None and not (action.signal and s.scope_of(step).history is not None):
         s.edit(run)
         run.buffered_answers = tuple(buffered for buffered in run.buffered_answers if buffered is not early)
         _deliver(s, step, early)
@@ -191,15 +194,37 @@ def overdue_calls(s: State, command: AnswerWait) -> list[Timer]:
 
 
 def put_back(s: State, run: Run, signals: Sequence[BufferedAnswer]) -> None:
-    """Deliver signals again, ahead of those in the buffer, because the waits that took them were cancelled."""
-    unclaimed = []
-    for signal in signals:
-        if (key := s.listeners.first(run.no, signal.to)) is None:
-            unclaimed.append(signal)
-        else:
-            _deliver(s, s.steps[key], signal)
+    """Return signals to the front of the buffer, because the waits that took them were cancelled."""
     s.edit(run)
-    run.buffered_answers = (*unclaimed, *run.buffered_answers)
+    run.buffered_answers = (*signals, *run.buffered_answers)
+
+
+def is_held(s: State, step: Step) -> bool:
+    """Return whether a wait belongs to an async flow that has yet to see its previous signal."""
+    history = s.scope_of(step).history
+    return history is not None and bool(history.receipts)
+
+
+def offer_soon(s: State, run: Run) -> None:
+    """Deliver buffered signals once the waits on the agenda have started."""
+    if run.buffered_answers and not any(kind == steps.OFFER and item is run for kind, item in s.agenda):
+        s.agenda.append((steps.OFFER, run))
+
+
+def offer(s: State, run: Run) -> None:
+    """Deliver the oldest buffered signals that have a waiter, but only one to each async flow."""
+    served, kept = set[int](), list[BufferedAnswer]()
+    for answer in run.buffered_answers:
+        step = None if (key := s.listeners.peek(run.no, answer.to)) is None else s.steps[key]
+        if step is None or step.scope in served or is_held(s, step):
+            kept.append(answer)
+            continue
+        if s.scope_of(step).history is not None:
+            served.add(step.scope)
+        _deliver(s, step, answer)
+    if len(kept) < len(run.buffered_answers):
+        s.edit(run)
+        run.buffered_answers = tuple(kept)
 
 
 def accept(s: State, run: Run, command: AnswerWait) -> str | None:
@@ -209,6 +234,8 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
     number = digest(command.id.encode())
     answer = BufferedAnswer(to, number, 0 if command.value is None else digest(payload), command.note)
     step = waiting_step(s, command)
+    if step is not None and command.signal and is_held(s, step):
+        step = None
     if step is None:
         rejection = _check_bufferable(s, run, command)
         if rejection is not None:

@@ -240,7 +240,9 @@ async def run_activation(attempt: RunningAttempt, load: Callable[[], PythonFunct
     if host is None:
         function = load()
         if function.flow is None:
-            raise StepFailure("python.TypeError", f"`{assignment.node.action.summary()}` is not an `async def` with `@flow`")
+            raise StepFailure(
+                "python.TypeError", f"`{assignment.node.action.summary()}` is not an `async def` with `@flow`"
+            )
         hook_libraries()
         host = FlowHost(attempt, function, function.flow, page)
     try:
