@@ -83,7 +83,8 @@ async def parked_async(number: int):
 
 @graft.flow
 def parked_dag(number: int):
-    return graft.signal("go").after(increment(number))
+    incremented = increment(number)
+    return graft.signal("go").after(incremented)
 """
 SPEED: Final = {
     "A loop of 1,000 awaits": ("loop", 1, 1),
