@@ -355,6 +355,9 @@ class Execution(steps.StepLoop):
         """Let an execution without tasks be freed."""
         assert not self.tasks, "its `finally` blocks would run outside the flow"
         self._main, self._fatal, self.is_draining = None, None, True
+        del self._services, self._context, self._root  # cycles would wait for the rare full collections
+        for calls in (self._unrecorded, self._candidates, self._recorded, self._timers, self._new_timers):
+            calls.clear()
         ctypes.pythonapi.Py_DecRef(ctypes.py_object(self))
 
     def abort(self, error: BaseException) -> None:

@@ -269,6 +269,9 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
                 parent.frontier.pop(ordinal, None)
             parent.frontier |= task.frontier
         task.parent = None
+        if self.is_draining and task.cancelled():
+            with suppress(asyncio.CancelledError):
+                task.result()  # which releases the exception, and with it a cycle through its frames
 
     # The rest of asyncio's interface
 

@@ -245,7 +245,10 @@ async def _run_step(execution: StepLoop, call: PendingCall) -> Any:
     call.waiter = StepWaiter(loop, on_cancel)
     call.locate(task)
     execution.start_call(call, task)
-    outcome = await call.waiter
+    try:
+        outcome = await call.waiter
+    finally:
+        call.waiter = None  # a cycle
     if outcome.ordinal:
         task.frontier = {outcome.ordinal: None}
     if messages:

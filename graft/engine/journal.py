@@ -13,10 +13,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
+from sys import intern
 from typing import Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 from attrs import evolve
+from msgspec.structs import replace
 
 from graft.engine.graph import NEED, REMOVED_ACTION, BlockGraph, PlanGraph, added_graph, plan_graph
 from graft.engine.records import CALL, ENTRY, History, template_key, value_key
@@ -166,6 +168,8 @@ class Journal:
 
     def add_call(self, ordinal: int, named: NamedCall) -> None:
         """Add a call whose template is in `templates`, or replace a removed one."""
+        call = named.call  # its texts are the same in many calls and runs
+        named = NamedCall(intern(named.name), replace(call, name=intern(call.name), line=intern(call.line)))
         if ordinal not in self.calls:
             self._counts[named.call.name] = self._counts.get(named.call.name, 0) + 1
             self.latest[named.call.name] = ordinal

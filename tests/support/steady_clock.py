@@ -85,9 +85,9 @@ def steady_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
             try:
                 deliver(result)
             finally:
-                steady.thread_jobs.discard(deliver_and_finish)
+                steady.thread_jobs.discard(job)
 
-        steady.thread_jobs.add(deliver_and_finish)
+        steady.thread_jobs.add(job := object())
         start_thread_soon(cache, function, deliver_and_finish, name)
 
     if request.node.get_closest_marker("trio"):

@@ -108,6 +108,8 @@ class FlowHost:
     def close(self) -> None:
         with self._lock:
             self.execution.close()
+            if not self.execution.tasks:
+                del self.step  # a cycle
 
     def try_close(self) -> bool:
         """Close it if that neither blocks nor runs user code."""
@@ -115,6 +117,7 @@ class FlowHost:
             return False
         if is_finished := not self.execution.tasks:
             self.execution.release()
+            del self.step
         self._lock.release()
         return is_finished
 

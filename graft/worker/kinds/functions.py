@@ -74,7 +74,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     with process_state.importing(action.target, attempt.assignment.base):
         function = resolve_target(attempt, action.target)
     watch_variables(attempt.python_step, function)
-    if attempt.assignment.workspace.is_shared:
+    if attempt.assignment.workspace.is_shared and action.role == "task":  # an async flow is upgraded by a replay
         record_step(function, attempt.assignment.base, attempt.assignment.run_id, attempt.assignment.path)
     return function
 
