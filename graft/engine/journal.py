@@ -125,7 +125,6 @@ class Journal:
 
     __slots__ = (
         "_body",
-        "_counts",
         "_undo",
         "calls",
         "checks",
@@ -147,7 +146,6 @@ class Journal:
         self.undoable: set[int] = set()
         self.checks: dict[int, int] = {}
         self.end, self.events = first, 0
-        self._counts: dict[str, int] = {}  # by node name
         self._body: _Derived | None = None
         self._undo: _Derived | None = None
 
@@ -171,7 +169,6 @@ class Journal:
         call = named.call  # its texts are the same in many calls and runs
         named = NamedCall(intern(named.name), replace(call, name=intern(call.name), line=intern(call.line)))
         if ordinal not in self.calls:
-            self._counts[named.call.name] = self._counts.get(named.call.name, 0) + 1
             self.latest[named.call.name] = ordinal
         self.calls[ordinal], self.ordinals[named.name] = named, ordinal
         self.end = max(self.end, ordinal + 1)
@@ -183,7 +180,9 @@ class Journal:
 
     def unique_name(self, name: str, reserved: Mapping[str, int], restarts: int) -> str:
         """Name the next step of a node: `fetch`, `fetch-2`, and after a restart `fetch@2`, `fetch-2@2`."""
-        number, suffix = self._counts.get(name, 0) + 1, f"@{restarts + 1}" if restarts else ""
+        number, suffix = 1, f"@{restarts + 1}" if restarts else ""
+        if name in self.latest:
+            number += int(self.calls[self.latest[name]].name.removesuffix(suffix)[len(name) + 1 :] or 1)
         candidate = f"{name}{suffix}" if number == 1 else f"{name}-{number}{suffix}"
         while candidate in self.ordinals or candidate in reserved:
             number += 1
