@@ -315,7 +315,7 @@ class Execution(steps.StepLoop):
         if error is None:
             try:
                 value = self._main.result()
-            except BaseException as raised:
+            except BaseException as raised:  # noqa: ASYNC103 - the flow's own outcome
                 error = raised
         restart = _restart_in(error)
         if error is None or restart is not None:

@@ -337,7 +337,7 @@ class Nursery:
             self._waiter = loop.create_future()
             try:
                 await self._waiter
-            except asyncio.CancelledError as interruption:
+            except asyncio.CancelledError as interruption:  # noqa: ASYNC103 - raised once the branches have stopped
                 is_own = cancelled is not None and cancelled.args == (self.cancel_scope,)
                 cancelled = interruption if cancelled is None or is_own else cancelled
                 self.cancel_scope.cancel()

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from sys import intern
 from typing import Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
@@ -52,6 +51,7 @@ class NamedCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: Call
 
 
+_shared: Final = lru_cache(maxsize=4096)(str)  # interns a text
 encode_row: Final = msgspec.msgpack.Encoder().encode
 decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 decode_call: Final = msgspec.msgpack.Decoder(NamedCall).decode
@@ -167,7 +167,7 @@ class Journal:
     def add_call(self, ordinal: int, named: NamedCall) -> None:
         """Add a call whose template is in `templates`, or replace a removed one."""
         call = named.call  # its texts are the same in many calls and runs
-        named = NamedCall(intern(named.name), replace(call, name=intern(call.name), line=intern(call.line)))
+        named = NamedCall(_shared(named.name), replace(call, name=_shared(call.name), line=_shared(call.line)))
         if ordinal not in self.calls:
             self.latest[named.call.name] = ordinal
         self.calls[ordinal], self.ordinals[named.name] = named, ordinal

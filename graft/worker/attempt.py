@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -138,9 +139,9 @@ class RunningAttempt:
         if self._files is not None:
             await self._files.record_result(result)
 
-    async def stage_inputs(self, value: Any) -> Any:
-        """Replace the stored files in `value` with the paths of local copies."""
-        return await self.files.stage_inputs(value) if any(map(is_stored, files_in(value))) else value
+    async def stage_inputs(self, value: Any, form: Callable[[Path], Any] = str) -> Any:
+        """Replace the stored files in `value` with the paths of local copies, converted by `form`."""
+        return await self.files.stage_inputs(value, form) if any(map(is_stored, files_in(value))) else value
 
     @property
     def redactor(self) -> Redactor | None:

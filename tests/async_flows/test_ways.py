@@ -428,3 +428,47 @@ def test_a_notebook_fixes_a_failed_sub_flow(cell, tmp_path):
     assert cell("RATE = 2; (run := graft.get_run('r', parent)).retry(); run.result() == (5, Quote(10))") == "True"
     assert (tmp_path / "ran").read_text().split() == ["load", "load"]
     assert cell("await graft.arun(parent)") == "(5, Quote(total=10))"
+
+
+SECRETIVE = """\
+import asyncio
+from pathlib import Path
+from typing import Annotated
+from graft import Param, flow, secret, shell, signal, task
+
+@task
+def length(token, ctx):
+    print(text := token if isinstance(token, str) else token.reveal())
+    (ctx.scratch / "length").write_text(str(len(text)))
+    return ctx.keep(ctx.scratch / "length")
+
+@task
+def read(file: Path):
+    return file.read_text()
+
+@flow
+async def main(key: Annotated[str, Param(secret=True)], leak: bool = False):
+    if leak:
+        await read(f"key={key}")
+    files = await asyncio.gather(*(length(token) for token in (key, secret("TOKEN"))))
+    tasks = {asyncio.create_task(shell(f"echo {name}")) for name in {"a", "b", "c", "d"}}
+    done, _ = await asyncio.wait(tasks)
+    await signal("go")
+    echoed = await shell('printf %s "$T" | wc -c', env={"T": secret("TOKEN")})
+    return [await read(file) for file in files], echoed, sorted(task.result() for task in done)
+"""
+
+
+@pytest.mark.slow
+def test_secrets_and_files_replay_under_another_hash_seed(sh, monkeypatch):
+    (sh.home / "secretive.py").write_text(SECRETIVE)
+    monkeypatch.setenv("TOKEN", "environment-secret")
+    monkeypatch.setenv("PYTHONHASHSEED", "1")
+    assert sh("run", "secretive.py", "--id", "r", "--key", "param-secret").code == 3
+    monkeypatch.setenv("PYTHONHASHSEED", "2")
+    assert sh("signal", "r", "go").value == [["12", "18"], "18", ["a", "b", "c", "d"]]
+    refused = sh("run", "secretive.py", "--key", "param-secret", "--leak")
+    assert (refused.code, "contains a secret" in refused.err) == (1, True)
+    stored = b"".join(file.read_bytes() for file in sh.home.parent.rglob("*") if file.is_file())
+    assert b"param-secret" not in stored
+    assert b"environment-secret" not in stored

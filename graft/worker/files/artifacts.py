@@ -305,14 +305,14 @@ class StepFiles:
 
     # Staging inputs
 
-    async def stage_inputs(self, value: Any) -> Any:
+    async def stage_inputs(self, value: Any, form: Callable[[Path], Any] = str) -> Any:
         """Replace the stored files in `value` with the paths of local copies. Raises AttemptLost."""
         references = [reference for reference in files_in(value) if is_stored(reference)]
         if not references or self._blobs is None:
             return value
         with self._waiting():
             await in_thread(partial(self._stage, references, abandoned := AbandonFlag()), abandoned)
-        return replace_stored(value, lambda file: str(self._staged[file["path"], file["sha256"], mode_of(file)]))
+        return replace_stored(value, lambda file: form(self._staged[file["path"], file["sha256"], mode_of(file)]))
 
     @property
     def staged(self) -> list[Path]:

@@ -9,6 +9,7 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -25,7 +26,7 @@ from graft.usercode.path_prediction import (
     predict_stored_paths,
 )
 from graft.usercode.secret import wrap_secrets
-from graft.values import Decoder
+from graft.values import Decoder, Encoder
 from graft.worker.cache.retained_reads import forget_modules, start_observing, unload_if_outdated, watch_variables
 from graft.worker.cache.source_history import record_step
 from graft.worker.debugging.breakpoints import post_mortem
@@ -202,13 +203,13 @@ async def bind_arguments(
 ) -> tuple[dict[str, Any], Context | None]:
     """Return the bound arguments and the context for a call. Raises StepFailure."""
     arguments = attempt.evaluate(action.with_)
+    is_exact = action.role == "call" and function.config is None
     if arguments:
-        arguments = await attempt.stage_inputs(arguments)
+        arguments = await attempt.stage_inputs(arguments, _stored_path if is_exact else str)
     secret = secret_arguments(action) if attempt.assignment.secrets else ()
     constructed = constructed_arguments(function, attempt.assignment.dataflow, attempt.assignment.base)
     state = _shared_state(attempt, function)
     try:
-        is_exact = action.role == "call" and function.config is None
         bind = (
             partial(_bind_exactly, arguments, secret)
             if is_exact
@@ -219,6 +220,10 @@ async def bind_arguments(
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
     return bound, await make_context(attempt) if function.context is not None else None
+
+
+def _stored_path(path: Path) -> Any:
+    return Encoder(None).exact(path)
 
 
 def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: Decoder | None) -> dict[str, Any]:
