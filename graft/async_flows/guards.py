@@ -45,7 +45,8 @@ _phases: Final = OrderedDict.fromkeys(("start", "stop"))  # of the garbage colle
 @cache
 def _install() -> None:
     sys.addaudithook(_audit)
-    gc.callbacks.append(_phases.move_to_end)  # a callback in Python would break concurrent `ast.parse` before 3.11.8
+    # A callback in Python would break concurrent calls of `ast.parse` before 3.11.8.
+    gc.callbacks.append(_phases.move_to_end)  # type: ignore[arg-type]
     vars(warnings)[UNAWAITED_HOOK] = partial(_report_unawaited, getattr(warnings, UNAWAITED_HOOK))
 
 

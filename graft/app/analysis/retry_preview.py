@@ -97,7 +97,10 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
     check_retry(view, path)
     plans = (view.plan, *(addition.plan for addition in view.added))
     is_needed = view.status in FINAL and any(map(has_async_flow, plans))
-    return await reader.inspect(RetryQuery(view.run_id, path or "")) if is_needed else None
+    if not is_needed:
+        return None
+    effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
+    return effect
 
 
 def reopened_scopes(view: RunView, path: str | None, effect: RetryEffect | None = None) -> Iterator[ReopenedScope]:

@@ -312,7 +312,8 @@ class Attempts:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
         if self._paging:
             paging, self._paging = self._paging, []
-            return [*filter(None, (self.start(*request) for request in paging)), *self.submit(everything=everything)]
+            starts = [order for request in paging if (order := self.start(*request)) is not None]
+            return starts + self.submit(everything=everything)
         if not self._waiting:
             return []
         is_busy = (self._running or self.jobs) and len(self._settling) - len(self._waiting) >= MAX_UNBATCHED

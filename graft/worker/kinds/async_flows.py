@@ -253,12 +253,14 @@ async def run_activation(attempt: RunningAttempt, load: Callable[[], PythonFunct
     except AttemptLost:  # a value is missing, which leaves the coroutine as it was
         hosts.put(key, host)
         raise
-    except BaseException as error:
+    except StorageError as error:
         hosts.discard(host)
-        if isinstance(error, StorageError):
-            raise storage_failure(assignment.node, error) from None
-        if isinstance(error, (Diverged, CodecError)):
-            raise StepFailure("replay", error.message, error.hint or "") from None
+        raise storage_failure(assignment.node, error) from None
+    except (Diverged, CodecError) as error:
+        hosts.discard(host)
+        raise StepFailure("replay", error.message, error.hint or "") from None
+    except BaseException:
+        hosts.discard(host)
         raise
     if report.status == "suspended":
         hosts.put(key, host, needs_page=report.activation.needs_page)
