@@ -40,7 +40,7 @@ class StepFailed(Exception):
         self.type, self.title, self.detail, self.step = type, title, detail, step
 
     def __str__(self) -> str:
-        return f"{self.type}: {self.title}"
+        return ": ".join((self.type, self.title, *self.detail.strip().splitlines()[-1:]))
 
 
 class StepTimedOut(StepFailed, TimeoutError):

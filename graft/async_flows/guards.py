@@ -37,6 +37,7 @@ _FORBIDDEN: Final = {
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
     **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
 }
+_LOGS: Final = "graft.worker.logs."  # which starts a thread when something asks for the descriptor of the output
 UNAWAITED_HOOK: Final = "_warn_unawaited_coroutine"  # the interpreter looks it up in `warnings`
 _thread: Final = threading.local()
 _phases: Final = OrderedDict.fromkeys(("start", "stop"))  # of the garbage collector, the next one first
@@ -69,7 +70,8 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 def _is_exempt(frame: FrameType | None) -> bool:
     while frame is not None and frame.f_code is not FlowLoop.run_once.__code__:
-        if frame.f_code.co_filename.startswith("<frozen importlib") or frame.f_globals.get("__name__") == "logging":
+        module = frame.f_globals.get("__name__", "")
+        if frame.f_code.co_filename.startswith("<frozen importlib") or module == "logging" or module.startswith(_LOGS):
             return True
         frame = frame.f_back
     return False

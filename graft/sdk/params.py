@@ -6,6 +6,7 @@ keeps its class and is not validated again. Such a value is uploaded, because a 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ from graft.app.flows.values import encode_param, payload_store
 from graft.errors import InvalidParams
 from graft.expressions.dataflow import PlanDataflow
 from graft.plan import Param
+from graft.plan.calls import is_async
 from graft.plan.python_types import STORED_AS, class_kind, field_values, is_array, is_model, is_zoned, value_type
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
@@ -129,6 +131,9 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
         return None
     parts, is_validated = _parts(value), param.name in validated_params(program.plan.root)
     classes = set(map(type, parts))
+    if is_async(program.plan.root) and not is_validated and (flow is not None or all(map(_is_standard, classes))):
+        with suppress(CodecError):  # its function is plain Python, whatever the annotation says
+            return Encoder(None).exact(value)
     if pydantic_types := set(filter(is_pydantic_type, classes)):
         is_expected = is_validated or (flow is not None and _is_declared_by_a_task(flow, pydantic_types))
         return _exact(value, form) if is_expected else None
@@ -147,6 +152,10 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
         if is_zoned(part) and (failure := hinter.failures.get(id(part))):
             raise InvalidParams(f"the param `{param.name}` {failure.message}", hint=failure.hint)
     return stored if has_tags(stored) else None
+
+
+def _is_standard(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] in sys.stdlib_module_names
 
 
 def _exact(value: Any, form: Any) -> Any | None:

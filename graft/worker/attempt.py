@@ -309,7 +309,7 @@ class RunningAttempt:
             return None
         from graft.async_flows.exceptions import store_exception
 
-        data = self.redact_result(store_exception(failure.exception))
+        data = self.redact_result(store_exception(failure.group or failure.exception))
         return data if len(data) <= INLINE_BYTES else None
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:

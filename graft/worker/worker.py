@@ -209,10 +209,7 @@ class Worker:
         """Convert `error` to an outcome, or re-raise it if an enclosing scope was cancelled."""
         if isinstance(error, BaseExceptionGroup) and is_cancelled() and _contains_cancelled(error):
             raise error
-        error = unwrap_group(error)
-        failure = error if isinstance(error, StepFailure) else None
-        if failure is None:
-            failure = classify_exception(error, attempt.assignment.base, attempt.cause)
+        failure = classify_exception(error, attempt.assignment.base, attempt.cause)
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
             log_traceback(attempt.log, failure.exception, attempt.redactor)

@@ -330,6 +330,24 @@ async def test_a_failed_branch_shows_the_line_of_its_nursery(local):
     assert "in failing_branch" in error.detail
 
 
+@task
+async def grouped():
+    async with anyio.create_task_group():
+        raise ShopError("one")
+
+
+@flow
+async def catches_group():
+    try:
+        await grouped()
+    except ExceptionGroup as group:
+        return [str(error) for error in group.exceptions]
+
+
+async def test_a_group_of_one_exception_stays_a_group(local):
+    assert await local.run(catches_group) == ["one"]
+
+
 # Sub-flows and limits
 
 

@@ -472,3 +472,54 @@ def test_secrets_and_files_replay_under_another_hash_seed(sh, monkeypatch):
     stored = b"".join(file.read_bytes() for file in sh.home.parent.rglob("*") if file.is_file())
     assert b"param-secret" not in stored
     assert b"environment-secret" not in stored
+
+
+EXACT = """\
+import decimal, shutil, sys
+from contextvars import ContextVar
+from datetime import date, timedelta
+from decimal import Decimal
+import graft
+from graft import flow, task
+
+decimal.getcontext().rounding = decimal.ROUND_HALF_UP
+region = ContextVar("region")
+region.set("eu")
+
+def ambient():
+    return str(Decimal("0.125").quantize(Decimal("0.01"))), region.get()
+
+@task
+def in_thread():
+    found = ambient()
+    decimal.getcontext().rounding = decimal.ROUND_DOWN
+    return found
+
+@task
+async def in_loop():
+    return ambient()
+
+@flow
+async def inner(table: dict = {2: [(1, 2)]}, wait=timedelta(1), price=Decimal(1)):
+    return table, wait, price
+
+@flow
+async def main(order: dict, pairs: list, anything, price=Decimal(1), table: dict = {2: (3,)}):
+    print(shutil.get_terminal_size(), sys.stdout.fileno())
+    return order, pairs, anything, price, table, await inner(), {ambient(), await in_thread(), await in_loop()}
+
+def check():
+    given = {"price": Decimal("1.5"), 1: {date(2020, 1, 1)}}, [(1, 2)], (1, {2})
+    expected = (*given, Decimal(2), {2: (3,)}, ({2: [(1, 2)]}, timedelta(1), Decimal(1)), {("0.13", "eu")})
+    for target in (main, "exact.py:main"):
+        result = graft.run(target, dict(zip(["order", "pairs", "anything"], given), price="2"))
+        assert result == expected, result
+"""
+
+
+@pytest.mark.slow
+def test_params_defaults_and_the_context_of_an_import_are_as_in_plain_python(sh):
+    (sh.home / "exact.py").write_text(EXACT)
+    command = [sys.executable, "-c", "import exact; exact.check()"]
+    done = subprocess.run(command, cwd=sh.home, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr

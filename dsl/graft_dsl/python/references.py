@@ -414,6 +414,17 @@ def _stored_tree(value: Any) -> Tree:
     )
 
 
+def stored_json(value: Any) -> Any:
+    """Return the JSON that a literal is stored as."""
+    value = simplified(value)
+    if isinstance(value, (list, tuple, range)):
+        return list(map(stored_json, value))
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    fields = None if value is None or isinstance(value, (bool, int, float, str)) else fields_of(value)
+    return value if fields is None else {key: stored_json(part) for key, part in with_string_keys(fields).items()}
+
+
 def mentions(value: Any, name: str) -> bool:
     """Return whether any reference in `value` reads the variable `name`."""
     if isinstance(value, Reference):

@@ -10,11 +10,13 @@ to a signature. `task.function` keeps the original signature.
 
 from __future__ import annotations
 
+import copy
 import functools
 import inspect
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
+from contextlib import suppress
 from contextvars import Context
 from pathlib import Path
 from types import TracebackType
@@ -23,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeV
 import graft.flow_runtime as flow_runtime
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
+from graft.plan.tags import has_tags
 from graft_dsl.python import calls
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
@@ -39,7 +42,15 @@ from graft_dsl.python.recording import (
     in_async_flow,
     recording,
 )
-from graft_dsl.python.references import Misuse, Reference, async_or, field_or_method, raised_errors
+from graft_dsl.python.references import (
+    Misuse,
+    Reference,
+    async_or,
+    field_or_method,
+    needs_cast,
+    raised_errors,
+    stored_json,
+)
 from graft_dsl.python.scope_variables import observe, reads_own_item
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.suggest import closest, with_article
@@ -498,6 +509,23 @@ class FlowFunction:
             return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
+
+    def restore_defaults(self, stored: dict[str, Any], decoder: Any) -> dict[str, Any]:
+        """Return the params of an async flow whose type only their default tells, given the stored form of all.
+
+        A plan has the JSON of a default, which no annotation such as `dict` could convert back.
+        """
+        restored = {}
+        for name, param in self.params.items():
+            if param.default is param.empty or param.default is None or name not in stored:
+                continue
+            if stored[name] == stored_json(param.default) and not isinstance(param.default, (int, float, str)):
+                restored[name] = copy.deepcopy(param.default)
+            elif param.annotation is param.empty and needs_cast(param.default) and not has_tags(stored[name]):
+                with suppress(ValueError):
+                    kind = dict if isinstance(param.default, dict) else type(param.default)
+                    restored[name] = flow_runtime.convert(kind, stored[name], decoder)
+        return restored
 
     def restore_result(self, outputs: Any, decoder: Any) -> Any:
         """Return what the flow's function returns, given the stored outputs of a run of it."""

@@ -247,8 +247,8 @@ class PlayedWorld(CaseWorld):
                 return failed(error.type, getattr(error, "title", ""), path=assignment.path)
             return attempt.failed(classify_exception(error, assignment.base, attempt.cause))
         except Exception as error:
-            self._raised[assignment.path] = raised = unwrap_group(error)
-            return attempt.failed(classify_exception(raised, assignment.base, attempt.cause))
+            self._raised[assignment.path] = unwrap_group(error)
+            return attempt.failed(classify_exception(error, assignment.base, attempt.cause))
 
     def _record(self, mocked: MockAttempt, arguments: dict[str, Any]) -> None:
         node, seconds = mocked.assignment.node, (self.cluster.now_us - self.started_us) / MICRO

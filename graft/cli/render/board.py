@@ -24,6 +24,7 @@ from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.undo_blocks import SUFFIX
+from graft.platform.wall_clock import now_ms
 from graft.statuses import (
     ACTIVE,
     AWAITING,
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 # Event names that differ from the resulting status.
 STATUS_OF_EVENT: dict[str, str] = {"retrying": "backing_off", "started": "running", "stopping": "cancelling"}
 
-SHORT_DEADLINE_MS = 10_000  # `graft run` waits for a deadline up to this long, even if the flow needs a user
+SHORT_DEADLINE_MS = 10_000  # `graft run` waits for a deadline that is this near, even if the flow needs a user
 
 _ITEM = re.compile(r"(.+)\[([^\[\]]*)\]")
 
@@ -175,7 +176,7 @@ class Board:
             line = self.line(step.path)
             line.started_at, line.ended_at, line.attempt = step.started_at, step.ended_at, step.attempt
             line.total, line.due_at, line.member = step.map_total, step.due_at, step.member
-            line.call, line.is_short = step.call, (step.due_at or 0) - (step.started_at or 0) <= SHORT_DEADLINE_MS
+            line.call, line.is_short = step.call, (step.due_at or 0) - now_ms() <= SHORT_DEADLINE_MS
             if step.rounds is not None:  # the view omits early iterations of a long loop
                 line.counts["succeeded"] += step.rounds - sum(
                     descendant.status in FINAL for descendant in step.children

@@ -255,6 +255,9 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
             yield from ([("    " + line, "dim")] for line in plain_text(step.error.detail).splitlines())
     if len(steps) > MAX_WAITS:
         yield [(f"  … {len(steps) - MAX_WAITS} more", "dim")]
+    deadlines = (step.due_at for step in walk_steps(view.steps) if step.reason == DEADLINE and step.due_at)
+    if (due_at := min(deadlines, default=0)) and not view.paused:
+        yield [(f"  a deadline passes at {formatting.timestamp(due_at)}; a local run must be resumed for that", "dim")]
     if any(map(is_unplaceable, steps)):
         yield from _unschedulable_advice()
 

@@ -40,6 +40,7 @@ from graft.worker.attempt import NO_LOG
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
+from graft.worker.python import import_context
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
 from graft.worker.python.library_hooks import hook_libraries
@@ -82,6 +83,7 @@ class FlowHost:
         self._decoders: dict[bool, Decoder] = {}
         context = Context()
         context.run(current.set, self.step)
+        context.run(import_context.enter, attempt.assignment.base)
         self.execution = Execution(flow.function, page, self, context)
 
     @property
@@ -134,10 +136,12 @@ class FlowHost:
         hidden = attempt.assignment.hidden
         self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
         try:
-            return self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=self.decoder(False))
+            bound = self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=self.decoder(False))
         except ArgumentProblem as problem:
             first, *others = map(str, problem.args)
             raise StepFailure("python.TypeError", first, "\n".join(others)) from None
+        restored: dict[str, Any] = self._flow.restore_defaults(params, self.decoder(False))
+        return bound | restored
 
     def secret_param(self, value: Any) -> str | None:
         return self._secret_params.get(value) if type(value) is str else None

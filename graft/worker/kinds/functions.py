@@ -36,6 +36,7 @@ from graft.worker.inputs import secret_arguments
 from graft.worker.processes.orphans import kill_strays
 from graft.worker.processes.step_processes import KILLED_SECONDS, LEFTOVER_GRACE_SECONDS, StepProcesses
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, was_signalled_since
+from graft.worker.python import import_context
 from graft.worker.python.added_nodes import encode_added
 from graft.worker.python.current_step import PythonStep
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
@@ -72,7 +73,8 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
         forget_modules(attempt.python_step)
         process_state.forget_imports()
-    with process_state.importing(action.target, attempt.assignment.base):
+    base = attempt.assignment.base
+    with process_state.importing(action.target, base), import_context.importing(base):
         function = resolve_target(attempt, action.target)
     watch_variables(attempt.python_step, function)
     if attempt.assignment.workspace.is_shared and action.role == "task":  # an async flow is upgraded by a replay

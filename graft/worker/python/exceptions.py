@@ -13,6 +13,7 @@ from graft.errors import import_hint
 from graft.plan import ErrorRecord
 from graft.usercode import CannotStart, Skip
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
+from graft.worker.logs.tracebacks import user_traceback
 
 MAX_FRAMES = 12
 MAX_CAUSES = 20  # per exception group
@@ -35,10 +36,12 @@ MakeCause = Callable[[str, str, str, tuple[ErrorRecord, ...]], ErrorRecord]
 
 def to_failure(error: BaseException, base: Path, make_cause: MakeCause, prefix: str = "") -> StepFailure:
     """Convert an exception to a step failure. `make_cause` builds the redacted records of its causes."""
-    error = as_raised(error)
+    group, error = error, as_raised(error)
+    while isinstance(group, BaseExceptionGroup) and group is not error and user_traceback(group) is None:
+        group = group.exceptions[0]  # from a nursery of Graft's
     detail = "\n".join(filter(None, (_remaining_lines(error), format_frames(error.__traceback__, base), _hint(error))))
     failure = StepFailure(_type(error), prefix + _title(error), detail, cause=_causes(error, base, make_cause, 1))
-    failure.exception = error
+    failure.exception, failure.group = error, group if isinstance(group, BaseExceptionGroup) else None
     return failure
 
 
