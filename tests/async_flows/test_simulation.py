@@ -128,13 +128,13 @@ def test_real_tasks_return_and_raise_their_own_values():
 
 
 @pytest.mark.slow
-def test_a_recorded_run_supplies_mocks_and_can_be_replayed(project):
+def test_a_recorded_run_supplies_mocks(project):
     def graft(*arguments):
         command = [sys.executable, "-m", "graft", *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert graft("run", "flows.py:child", "--vendor", "north", "--id", "real").returncode == 0
-    assert "matches the recording" in graft("replay", "real").stdout
+    assert "does not run Python code" in graft("replay", "real").stderr
     assert graft("sim", "flows.py:child", "--from", "real", "--save-mocks", "mocks.json", "--seed", "0").returncode == 0
     outputs = []
     simulation = simulate("flows.py:child", seeds=[0], faults=["crash"], mocks="mocks.json")
