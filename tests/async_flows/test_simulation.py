@@ -140,8 +140,8 @@ def test_a_recorded_run_supplies_mocks(project):
     simulation = simulate("flows.py:child", seeds=[0], faults=["crash"], mocks="mocks.json")
     simulation.play(lambda run: outputs.append(run.outputs))
     assert Decoder().decode(outputs) == [{"result": {1: 5}}]
-    (project / "runs.jsonl").write_text(graft("runs", "--all", "--workload").stdout)
-    assert "cannot contain async flows" in graft("sim", "--workload", "runs.jsonl").stderr
+    workload = graft("runs", "--all", "--workload")
+    assert (workload.stdout, "async" in workload.stderr) == ("", True)
 
 
 def test_faults_can_be_enumerated():
