@@ -284,7 +284,7 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
             token.run_sync_soon(done.set)
 
     async with hosts.threads:
-        trio.lowlevel.start_thread_soon(partial(host.activate, attempt, page), deliver, name="graft flow")
+        trio.lowlevel.start_thread_soon(partial(host.activate, attempt, page), deliver)
         while not done.is_set():
             with trio.move_on_after(limit / 10):
                 await done.wait()
