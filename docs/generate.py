@@ -420,7 +420,7 @@ PYTHON_API = (
     ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
     ("Defining flows", "graft", "flow task Planned Param Retry secret scope finally_ repeat"),
     ("Nurseries and cancel scopes", "graft", "open_nursery Nursery move_on_after fail_after CancelScope"),
-    ("Inside an async flow", "graft", "now random uuid4 restart StepFailed StepTimedOut Rejected"),
+    ("Inside an async flow", "graft", "step now random uuid4 restart StepFailed StepTimedOut Rejected"),
     ("Fan-out", "graft_dsl.python.steps", "Task"),
     ("Built-in steps", "graft", "shell exec_ http notify value sleep until approval signal fail"),
     ("Run-time values", "graft", "status_of error_of errors_of expression template"),

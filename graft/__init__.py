@@ -80,6 +80,7 @@ if TYPE_CHECKING:
     from graft_dsl.python import template as template
     from graft_dsl.python import until as until
     from graft_dsl.python import value as value
+    from graft_dsl.python.inline_steps import step as step
 
 sys.meta_path.append(AliasImporter())
 
@@ -107,6 +108,7 @@ _MODULES = {
     "Secret": "graft.usercode.secret",
     "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
+    "step": "graft_dsl.python.inline_steps",
     **dict.fromkeys(("now", "random", "restart", "uuid4"), "graft.async_flows.api"),
     **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
     **dict.fromkeys(
@@ -119,7 +121,8 @@ _MODULES = {
 }
 
 # For `from graft import *`, which must not shadow the `run` or `random` of an existing program.
-__all__ = [name for name, module in _MODULES.items() if not module.startswith(("graft.sdk", "graft.async_flows"))]
+_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft_dsl.python.inline_steps")
+__all__ = [name for name, module in _MODULES.items() if not module.startswith(_NOT_EXPORTED)]
 
 
 def __getattr__(name: str) -> Any:

@@ -179,6 +179,22 @@ class Execution(steps.StepLoop):
                 self._fatal = error
         return self._final_report()
 
+    def find_closure(self, page: JournalPage, services: Services, ordinal: int) -> Any:
+        """Read a page up to an inline step, and return its `closure`, or else an `Activation` that asks for a page.
+
+        The result is None if the step has finished. Raises the same errors as `activate`.
+        """
+        self._services, self._seen = services, page.seen
+        with self.running():
+            for entry in page.entries[self.consumed - page.start :] if page.start <= self.consumed else ():
+                if ordinal in self._recorded:
+                    break
+                self._read(entry)
+                self.consumed += 1
+        if ordinal in self._recorded:
+            return self._recorded[ordinal].spec.closure
+        return Activation(self.epoch, self.consumed, needs_page=True) if self.consumed < page.length else None
+
     def _read(self, entry: PageEntry) -> None:
         if entry.kind == "call":
             self._match(entry)
@@ -197,6 +213,7 @@ class Execution(steps.StepLoop):
             self._services.set_replaying(self._position <= self._seen)
             self.now = max(self.now, (entry.number - self.started_at) / 1000)
             self._context.run(event)
+            self.accept_wakeups()
             self._context.run(self._run_until_idle)
 
     def _prepare(self, entry: PageEntry) -> Callable[[], object]:

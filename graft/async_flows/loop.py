@@ -145,6 +145,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         self.task_numbers = count()
         self._seed, self._hashes = seed, count()
         self._ready: deque[asyncio.Handle] = deque()
+        self._from_outside: deque[asyncio.Handle] = deque()
         self._polls: list[asyncio.Handle] = []
         self._woken: list[tuple[int, asyncio.Handle]] = []
         self._waking: Task | None = None
@@ -200,6 +201,11 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         for handle in polls:
             self._run(handle)
         return bool(self._ready)
+
+    def accept_wakeups(self) -> None:
+        """Schedule the callbacks from inline steps. They wait for an event, since only events are replayed."""
+        while self._from_outside:
+            self._ready.append(self._from_outside.popleft())
 
     def schedule(self, handle: asyncio.Handle) -> None:
         self._ready.append(handle)
@@ -277,7 +283,9 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
 
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
         handle = asyncio.Handle(callback, args, self, context)
-        if self._waking is not None:
+        if asyncio.events._get_running_loop() is not self:
+            self._from_outside.append(handle)
+        elif self._waking is not None:
             self._woken.append((self._waking.number, handle))
         elif getattr(callback, "__name__", "") == ANYIO_POLL:
             self._polls.append(handle)
@@ -286,8 +294,6 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         return handle
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
-        if asyncio.events._get_running_loop() is not self:
-            raise RuntimeError("another thread cannot wake an async flow, because that cannot be replayed")
         return self.call_soon(callback, *args, context=context)
 
     def call_later(

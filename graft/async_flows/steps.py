@@ -36,6 +36,7 @@ class StepSpec(Protocol):
     name: str
     arguments: dict[str, Any]
     duration: Any  # of a plain sleep, or else None
+    closure: Any  # the function and the context of an inline step, or else None
 
     @property
     def allows_pickle(self) -> bool: ...

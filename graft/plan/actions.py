@@ -124,8 +124,8 @@ class PythonAction(Action):
     isolation: Literal["thread", "process"] = "thread"  # for sync functions
     event_loop: Literal["auto", "asyncio", "trio"] = "auto"  # for async functions
     pickle: bool = False  # parts of the result that have no codec are pickled
-    # In an async flow: its function, a task that it calls, or a task of a DAG that it calls.
-    role: Literal["task", "flow", "call", "nested"] = "task"
+    # In an async flow: its function, a task or a closure that it calls, or a task of a DAG that it calls.
+    role: Literal["task", "flow", "call", "inline", "nested"] = "task"
 
     def summary(self) -> str:
         return self.target

@@ -46,6 +46,11 @@ def is_function(node: Node) -> bool:
     return type(node.action) is PythonAction and node.action.role == "flow"
 
 
+def needs_coroutine(node: Node) -> bool:
+    """Return whether a node is the function of an async flow, or a closure that only its coroutine has."""
+    return type(node.action) is PythonAction and node.action.role in ("flow", "inline")
+
+
 def is_async(block: Block) -> bool:
     return bool(block.nodes) and is_function(block.nodes[-1])
 

@@ -17,6 +17,7 @@ from typing import Final
 from attrs import evolve
 
 from graft.errors import PlanError
+from graft.plan.calls import needs_coroutine
 from graft.plan.records import Node, Plan
 
 LOCAL_EXECUTORS: Final = ("thread", "process")
@@ -80,7 +81,7 @@ def _move(node: Node, executor: str) -> Node:
         node = evolve(
             node, check=node.check and _move(node.check, executor), undo=node.undo and _move(node.undo, executor)
         )
-    if not node.action.has_executor or getattr(node.action, "role", "") == "flow":
+    if not node.action.has_executor or needs_coroutine(node):
         return node
     if executor in LOCAL_EXECUTORS:
         return evolve(node, executor="", local_executor=executor)

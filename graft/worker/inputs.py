@@ -8,7 +8,7 @@ from typing import Any
 from graft.expressions import Tree, free_vars
 from graft.plan import Node
 from graft.plan.actions import Action, PythonAction, evaluated_fields
-from graft.plan.calls import JOURNAL, is_function
+from graft.plan.calls import JOURNAL, needs_coroutine
 from graft.worker.failures import StepFailure
 from graft.worker.secrets import PREFIX
 
@@ -63,7 +63,7 @@ def names_read(node: Node, *, has_state: bool = False) -> tuple[str, ...]:
         names.add("index")
     if has_state and isinstance(node.action, PythonAction):
         names.add("state")
-    if is_function(node):
+    if needs_coroutine(node):
         names.add(JOURNAL)
     if node.layers and isinstance(node.action, PythonAction):  # for the function's `ctx`
         names |= {"index"} if node.for_each is None else {node.for_each.name, "index"}

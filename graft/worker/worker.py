@@ -200,7 +200,10 @@ class Worker:
         redacted = attempt.redact_result(data)
         if is_validator(assignment.node.name) and redacted != data:  # every step would see the mask
             raise Skip("the param is valid, but contains a secret: each task converts it")
-        if redacted != data and getattr(action, "role", "") == "call":  # the flow would compute with the mask
+        if redacted != data and getattr(action, "role", "") in (
+            "call",
+            "inline",
+        ):  # the flow would compute with the mask
             raise StepFailure("output_schema", "the result contains a secret, which cannot be stored", is_trusted=True)
         return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from contextvars import Context
 from typing import Any, Final
 
 from attrs import define, field
@@ -56,6 +57,7 @@ class StepSpec:
     payload: Any = None
     is_builtin: bool = False
     duration: Any = None
+    closure: tuple[Callable[..., Any], Context] | None = None  # of an inline step
     undo: tuple[Any, dict[str, Any], bool] | None = None  # its function or table, options, and whether it has arguments
 
     @property
@@ -209,6 +211,12 @@ def call_flow(flow: Any, name: str, args: tuple[Any, ...], kwargs: dict[str, Any
         raise TypeError(f"{name}(): too many arguments; the flow takes {', '.join(params) or 'none'}")
     spec = StepSpec(name, flow, options)
     spec.add_arguments(dict(zip(params, args, strict=False)) | own)
+    return _start(spec)
+
+
+def call_inline(spec: StepSpec) -> Any:
+    for key in sorted(spec.options.keys() & {"cache", "executor", "executor_options", "isolation", "event_loop"}):
+        _refuse(f"an inline step cannot have `{key}`", "move the function into a `@task`")
     return _start(spec)
 
 

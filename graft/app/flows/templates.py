@@ -196,7 +196,10 @@ def _with_arguments(node: Node, spec: StepSpec) -> Node:
                 f"an argument of `{spec.name}` is a placeholder of a `def` flow", hint="pass a Python value"
             )
     check, undo = node.check and _exact(node.check, {}), node.undo and _exact(node.undo, spec.trees(UNDO_PREFIX))
-    return evolve(_exact(node, spec.trees()), check=check, undo=undo)
+    node = evolve(_exact(node, spec.trees()), check=check, undo=undo)
+    if spec.closure is not None and isinstance(node.action, PythonAction):
+        return evolve(node, action=evolve(node.action, role="inline"), cache=None, executor="")  # from `defaults`
+    return node
 
 
 def _complete(node: Node | None, spec: StepSpec, offered: dict[str, Tree], functions: Mapping[str, Any]) -> Node | None:

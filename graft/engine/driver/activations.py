@@ -25,7 +25,7 @@ from graft.engine.journal import Entry, Journal
 from graft.engine.records import ARGUMENTS, NONE, RAISED, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
-from graft.plan import Block, Plan, encode
+from graft.plan import Block, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import InvalidAddition
 from graft.plan.calls import (
@@ -61,6 +61,14 @@ def requested_page(outcome: Outcome) -> int | None:
         return decode_activation(outcome.adds or b"").consumed
     except ValueError:
         return None
+
+
+def with_coroutine(inline: Node, function: Node) -> Node:
+    """Give an inline step the target and the params of its flow, from which a worker can rebuild the closure."""
+    assert isinstance(inline.action, PythonAction)
+    assert isinstance(function.action, PythonAction)
+    action = evolve(function.action, role="inline", event_loop="asyncio", pickle=inline.action.pickle)
+    return evolve(inline, action=action)
 
 
 class JournalReader:

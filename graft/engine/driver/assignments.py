@@ -10,7 +10,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine import Engine, StartAttempt
-from graft.engine.driver.activations import ActivationLookup, Activations
+from graft.engine.driver.activations import ActivationLookup, Activations, with_coroutine
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
@@ -37,7 +37,7 @@ from graft.plan.added_nodes import (
     plan_of_next,
     read_added,
 )
-from graft.plan.calls import is_async, is_function
+from graft.plan.calls import is_async, is_function, needs_coroutine
 from graft.plan.placement import with_executor
 from graft.usercode.by_value.files import is_by_value, manifest_file
 from graft.usercode.environments.flow_base import base_code, base_directory
@@ -185,8 +185,9 @@ class Assigner:
         else:
             subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
             lookup = lookup_of(self._values, self._paths, effect.key, subject)
-        if is_function(node):
-            node = self._upgraded(run, scope, node, self._values.plan(run.no).plan)
+        if needs_coroutine(node):
+            function = self._upgraded(run, scope, graph.block.nodes[-1], self._values.plan(run.no).plan)
+            node = function if is_function(node) else with_coroutine(node, function)
             lookup = ActivationLookup(self._values, self._view, effect.key, subject, page, state.meta.failovers)
         called = self._template_secrets(scope, plan, graph)
         return Assignment(

@@ -22,9 +22,8 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from attrs import evolve
 
-from graft.ids import StepKey
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.plan.calls import is_function
+from graft.plan.calls import needs_coroutine
 from graft.platform.system import memory_bytes
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser
@@ -80,7 +79,7 @@ class HostGroup:
         self.start_error = ""
         self.freed_at = 0.0  # when waiting for a private host was last quicker than starting one
         self._unserved = 0  # waiting tenants that found no host
-        self._coroutines: dict[StepKey, int | None] = {}  # the PID of each function's latest host, oldest first
+        self._coroutines: dict[tuple[int, int], int | None] = {}  # the PID of each scope's latest host, oldest first
 
     def tenant_of(self, attempt: HostedAttempt) -> Hashable:
         """Return a value that is equal for the attempts that may be in one host together."""
@@ -164,11 +163,11 @@ class HostGroup:
 
     def _choose(self, assignment: Assignment, free: list[HostProcess]) -> HostProcess:
         """Return the least loaded host, or for an async flow's function the one that has its coroutine."""
-        if not is_function(assignment.node):
+        if not needs_coroutine(assignment.node):
             return min(free, key=_load)
-        previous = self._coroutines.pop(assignment.key, None)
+        previous = self._coroutines.pop(scope := assignment.key[:2], None)
         host = next((host for host in free if host.pid == previous), None) or min(free, key=_load)
-        self._coroutines[assignment.key] = host.pid
+        self._coroutines[scope] = host.pid
         if len(self._coroutines) > MAX_COROUTINES:
             del self._coroutines[next(iter(self._coroutines))]
         return host

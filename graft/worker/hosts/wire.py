@@ -29,7 +29,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.added_nodes import MAX_ADDED_BYTES
 from graft.plan.artifacts import HASH, describes_stored_files
-from graft.plan.calls import is_function
+from graft.plan.calls import needs_coroutine
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
@@ -311,7 +311,7 @@ def _check_success(outcome: Outcome, assignment: Assignment) -> None:
     if len(outcome.source) > MAX_SOURCE_CHARS:
         raise ProtocolError("an oversized result source")
     if outcome.adds is not None:
-        if not (assignment.node.expands or is_function(assignment.node)):
+        if not (assignment.node.expands or needs_coroutine(assignment.node)):
             raise ProtocolError("nodes that the step may not add")
         _parse_json(outcome.adds, MAX_ADDED_BYTES)
 

@@ -13,8 +13,8 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
 from itertools import islice
@@ -28,9 +28,8 @@ import graft.flow_runtime as flow_runtime
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
 from graft.async_flows.execution import Diverged, Execution, Report
 from graft.errors import StorageError, UsageError
-from graft.ids import StepKey
 from graft.plan.actions import PythonAction
-from graft.plan.calls import JOURNAL, MAX_CAUSES, JournalPage, encode_activation
+from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encode_activation, is_function
 from graft.plan.spilled import INLINE_BYTES, spill_fields
 from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
@@ -41,6 +40,7 @@ from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
 from graft.worker.python import import_context
+from graft.worker.python.closures import closure_function
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
 from graft.worker.python.library_hooks import hook_libraries
@@ -63,6 +63,10 @@ TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `gr
 _TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
 
 
+Loader = Callable[[], PythonFunction]
+"""Imports the function of the attempt's flow."""
+
+
 class Stuck(BaseException):
     """Raised in a function that does not yield."""
 
@@ -76,6 +80,7 @@ class FlowHost:
         self.thread_id = 0
         self.unloads = unload_count()  # after another, the coroutine's classes are not those that are decoded
         self.kept_until = 0.0  # Trio time
+        self.users = 0  # attempts
         self._function, self._flow = function, flow
         self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
         self.step.is_called = True
@@ -96,13 +101,22 @@ class FlowHost:
         return self.attempt
 
     def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
+        with self._acting_for(attempt):
+            return self.execution.activate(page, self)
+
+    def find_closure(self, attempt: RunningAttempt, page: JournalPage) -> Any:
+        with self._acting_for(attempt):
+            return self.execution.find_closure(page, self, attempt.assignment.key[2])
+
+    @contextmanager
+    def _acting_for(self, attempt: RunningAttempt) -> Iterator[None]:
         with self._lock:
-            if self.execution.is_draining:  # the attempt was cancelled before this thread started
-                raise Stuck
+            if self.execution.is_draining:  # it was discarded before this thread started
+                raise AttemptLost("lost_member", "the flow's coroutine was replaced")
             self.attempt, self.thread_id = attempt, threading.get_ident()
             self._decoders.clear()
             try:
-                return self.execution.activate(page, self)
+                yield
             finally:
                 self.attempt = None
                 self._decoders.clear()
@@ -190,27 +204,32 @@ class FlowHosts(trio.abc.AsyncResource):
 
     def __init__(self, resources: WorkerResources) -> None:
         self._background = resources.background
-        self._hosts: dict[tuple[str, StepKey], FlowHost] = {}  # least recently used first
+        self._hosts: dict[tuple[object, ...], FlowHost] = {}  # least recently used first
         self.threads = trio.CapacityLimiter(MAX_THREADS)
 
-    def take(self, key: tuple[str, StepKey], page: JournalPage) -> FlowHost | None:
-        host = self._hosts.pop(key, None)
+    @contextmanager
+    def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
+        """Yield the coroutine of an attempt's flow, or a new one. Raises StepFailure if that cannot be loaded."""
+        key = _key_of(attempt)
+        host = self._hosts.get(key)
         if host is not None and not (host.execution.can_continue(page) and host.unloads == unload_count()):
-            self.discard(host)
-            return None
-        return host
+            self.discard(attempt, host)
+        host = self._hosts[key] = self._hosts.pop(key, None) or _new_host(attempt, page, load)
+        host.users += 1
+        try:
+            yield host
+        finally:
+            host.users -= 1
+            now = trio.current_time()
+            idle = (key for key, other in self._hosts.items() if other.kept_until <= now and not other.users)
+            for evicted in list(islice(idle, max(0, len(self._hosts) - MAX_CACHED))):
+                self._unwind(self._hosts.pop(evicted))
 
-    def put(self, key: tuple[str, StepKey], host: FlowHost, *, needs_page: bool = False) -> None:
-        """Cache a coroutine. One that is replaying is kept beyond the limit, or replays could evict each other."""
-        if (other := self._hosts.pop(key, None)) is not None:  # from a stale attempt
-            self.discard(other)
-        self._hosts[key], now = host, trio.current_time()
-        host.kept_until = now + PAGE_SECONDS * needs_page
-        evictable = (key for key, other in self._hosts.items() if other.kept_until <= now)
-        for evicted in list(islice(evictable, max(0, len(self._hosts) - MAX_CACHED))):
-            self.discard(self._hosts.pop(evicted))
+    def discard(self, attempt: RunningAttempt, host: FlowHost) -> None:
+        if self._hosts.get(key := _key_of(attempt)) is host:
+            self._unwind(self._hosts.pop(key))
 
-    def discard(self, host: FlowHost) -> None:
+    def _unwind(self, host: FlowHost) -> None:
         if not host.try_close():
             self._background.start_soon(self._close, host)
 
@@ -236,45 +255,79 @@ def yield_seconds() -> float:
         return YIELD_SECONDS
 
 
-async def run_activation(attempt: RunningAttempt, load: Callable[[], PythonFunction]) -> Outcome:
-    """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
-    assignment, resources = attempt.assignment, attempt.resources
+def _key_of(attempt: RunningAttempt) -> tuple[object, ...]:
+    """Identify the coroutine of an attempt. A check of an upgrade has one of its own."""
+    assignment = attempt.assignment
+    return assignment.run_id, *assignment.key[:2], assignment.is_check
+
+
+def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowHost:
+    function = load()
+    if function.flow is None:
+        raise StepFailure("python.TypeError", f"`{function.target}` is not an `async def` with `@flow`")
+    hook_libraries()
+    return FlowHost(attempt, function, function.flow, page)
+
+
+def _hosts_and_page(attempt: RunningAttempt) -> tuple[FlowHosts, JournalPage]:
+    resources = attempt.resources
     if not isinstance(resources.flow_hosts, FlowHosts):
         resources.flow_hosts = FlowHosts(resources)
-    hosts, key = resources.flow_hosts, (assignment.run_id, assignment.key)
-    page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
-    host = hosts.take(key, page)
-    if host is None:
-        function = load()
-        if function.flow is None:
-            raise StepFailure(
-                "python.TypeError", f"`{assignment.node.action.summary()}` is not an `async def` with `@flow`"
-            )
-        hook_libraries()
-        host = FlowHost(attempt, function, function.flow, page)
-    try:
-        report = await _in_thread(attempt, host, hosts, page)
-    except AttemptLost:  # a value is missing, which leaves the coroutine as it was
-        hosts.put(key, host)
-        raise
-    except StorageError as error:
-        hosts.discard(host)
-        raise storage_failure(assignment.node, error) from None
-    except (Diverged, CodecError) as error:
-        hosts.discard(host)
-        raise StepFailure("replay", error.message, error.hint or "") from None
-    except BaseException:
-        hosts.discard(host)
-        raise
-    if report.status == "suspended":
-        hosts.put(key, host, needs_page=report.activation.needs_page)
-        return Outcome("suspended", adds=encode_activation(report.activation))
-    hosts.discard(host)
+    return resources.flow_hosts, msgspec.convert(attempt.assignment.lookup(JOURNAL), JournalPage)
+
+
+async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
+    """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
+    hosts, page = _hosts_and_page(attempt)
+    with hosts.using(attempt, page, load) as host:
+        report: Report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
+        if report.status == "suspended":
+            return _suspended(host, report.activation)
+        hosts.discard(attempt, host)
     return await final_outcome(attempt, host, report)
 
 
-async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, page: JournalPage) -> Report:
-    """Run an activation, and stop it if it does not yield."""
+async def run_inline_step(
+    attempt: RunningAttempt, load: Loader, run: Callable[[PythonFunction], Awaitable[Any]]
+) -> Any:
+    """Pass the closure of an inline step to `run`. A worker that lacks it first replays the flow up to the step."""
+    hosts, page = _hosts_and_page(attempt)
+    with hosts.using(attempt, page, load) as host:  # an eviction would run the `finally` blocks around the closure
+        found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
+        if isinstance(found, Activation):
+            return _suspended(host, found)
+        if found is None:
+            raise AttemptLost("lost_member", "the flow does not wait for the step any more")
+        host.kept_until = 0.0
+        return await run(closure_function(attempt.assignment.node.action.summary(), *found))
+
+
+def _suspended(host: FlowHost, activation: Activation) -> Outcome:
+    # A coroutine that waits for a page is kept beyond the limit, or replays could evict each other forever.
+    host.kept_until = trio.current_time() + PAGE_SECONDS * activation.needs_page
+    return Outcome("suspended", adds=encode_activation(activation))
+
+
+async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
+    """Call a method that runs the coroutine, which is discarded if it cannot continue. Raises StepFailure."""
+    try:
+        return await _in_thread(attempt, host, hosts, work)
+    except AttemptLost:  # a value is missing, which leaves the coroutine as it was
+        raise
+    except StorageError as error:
+        hosts.discard(attempt, host)
+        raise storage_failure(attempt.assignment.node, error) from None
+    except (Diverged, CodecError) as error:
+        hosts.discard(attempt, host)
+        raise StepFailure("replay", error.message, error.hint or "") from None
+    except BaseException as error:
+        if is_function(attempt.assignment.node) or not isinstance(error, trio.Cancelled):
+            hosts.discard(attempt, host)
+        raise
+
+
+async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
+    """Run the coroutine, and stop it if it does not yield."""
     limit, result = yield_seconds(), list[Any]()
     token, done = trio.lowlevel.current_trio_token(), trio.Event()
 
@@ -284,15 +337,14 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
             token.run_sync_soon(done.set)
 
     async with hosts.threads:
-        trio.lowlevel.start_thread_soon(partial(host.activate, attempt, page), deliver)
+        trio.lowlevel.start_thread_soon(work, deliver)
         while not done.is_set():
             with trio.move_on_after(limit / 10):
                 await done.wait()
             since = host.execution.busy_since
             if since is not None and time.monotonic() - since > limit and not host.step.is_debugged:
                 raise _interrupt(attempt, host, limit)
-    report: Report = result[0].unwrap()
-    return report
+    return result[0].unwrap()
 
 
 def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:

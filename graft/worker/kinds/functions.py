@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
+from attrs import evolve
 
 from graft.plan.actions import PythonAction
 from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
@@ -93,8 +94,17 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
 
         return await run_activation(attempt, lambda: load_function(attempt, action))
     function = load_function(attempt, action)
+    if action.role == "inline":
+        from graft.worker.kinds.async_flows import run_inline_step
+
+        run = partial(_run_task, attempt, evolve(action, with_=("dict",)))  # the params are for the flow
+        return await run_inline_step(attempt, lambda: function, run)
     if function.flow is not None:
         raise StepFailure("python.TypeError", f"`{action.target}` is a flow, not a task", "name it with the key `flow`")
+    return await _run_task(attempt, action, function)
+
+
+async def _run_task(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
     resources, process_state, step = attempt.resources, attempt.resources.process_state, attempt.python_step
     assert step is not None
     if _needs_process(attempt, function):
@@ -180,7 +190,11 @@ async def _check_shutdown(processes: StepProcesses) -> None:
 
 async def unpack_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> Any:
     """Validate a return value, record any state update and added nodes, and return the step's result."""
-    if (action := attempt.assignment.node.action) and isinstance(action, PythonAction) and action.role == "call":
+    if (
+        (action := attempt.assignment.node.action)
+        and isinstance(action, PythonAction)
+        and action.role in ("call", "inline")
+    ):
         if isinstance(result, NodeResult) and (result.state or result.next_nodes or result.nodes):
             raise StepFailure(
                 "output_schema", "a step of an async flow cannot update state or add nodes", "return them"

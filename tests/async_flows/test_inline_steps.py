@@ -1,0 +1,129 @@
+"""`graft.step`, together with crashes, eviction, retries, undo, cancellation and sub-flows."""
+
+import asyncio
+import socket
+from contextvars import ContextVar
+from decimal import Decimal
+
+import pytest
+
+import graft
+from graft import Retry, flow, signal
+from graft.engine.driver import activations
+from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
+from tests.async_flows.tasks import Declined, echo, revert
+from tests.support.waiting import until
+
+# ruff: noqa: F811
+
+tenant = ContextVar("tenant")
+
+
+@flow
+async def closures(base: int):
+    tenant.set("acme")
+    offset = await echo(base)
+
+    async def compute(ctx):
+        probe.calls.append(ctx.step)
+        await asyncio.sleep(0)
+        socket.gethostbyname("127.0.0.1")  # the flow's guards do not apply
+        return Decimal(offset), tenant.get()
+
+    first = await graft.step("compute", compute)
+    squares = await asyncio.gather(*(graft.step("square", lambda n=n: (n * n,), key=n) for n in range(4)))
+    await signal("go")
+    return first, squares, await graft.step("later", lambda: asyncio.sleep(0, offset))
+
+
+@flow
+async def calls_closures():
+    return await closures(7)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_closure_runs_once_and_keeps_its_result(site, eviction, monkeypatch, is_nested):
+    monkeypatch.setattr(activations, "MAX_BATCH", 3)
+    await (site.start(calls_closures) if is_nested else site.start(closures, base=7))
+    await site.reach("closures/go" if is_nested else "go")
+    await site.crash()
+    await site.runs.signal("r", "go")
+    assert await site.result() == ((Decimal(7), "acme"), [(0,), (1,), (4,), (9,)], 7)
+    assert len(probe.calls) == 2
+
+
+@flow
+async def interrupted(effect: str):
+    secret = await echo("computed")
+
+    async def work():
+        probe.calls.append(secret)
+        if len(probe.calls) == 2:
+            await asyncio.Event().wait()
+        return secret
+
+    return await graft.step("work", work, effect=effect)
+
+
+@pytest.mark.parametrize("effect", ["idempotent", "once"])
+async def test_a_crash_rebuilds_the_closure_by_a_replay(site, steady_clock, effect):
+    await site.start(interrupted, effect=effect)
+    await until(lambda: len(probe.calls) == 2)
+    await site.crash()
+    if effect == "once":
+        await site.reach("work", "uncertain")
+        await site.runs.resolve("r", "work", "did_not")
+    assert await site.result() == "computed"
+    assert probe.calls == ["computed"] * 3
+
+
+@flow
+async def failing():
+    def decline():
+        probe.calls.append("attempt")
+        if not probe.gates["fixed"].is_set():
+            raise Declined("visa", codes=(1,))
+
+    await graft.step("reserve", lambda: "seat").undo(revert)
+    with graft.move_on_after(1):
+        await graft.step("blocked", asyncio.Event().wait)
+    try:
+        await graft.step("charge", decline, retry=Retry(2, initial=1))
+    except Declined as error:
+        await echo(error.codes)
+        raise
+
+
+async def test_options_undo_cancellation_and_retry_apply(local, eviction):
+    assert (await local.fail(failing)).type == "python.Declined"
+    assert probe.calls == ["attempt", "attempt", (1,), "undo seat"]
+    assert local.statuses()["blocked"] == "cancelled"
+    probe.open("fixed")
+    await local.runs.retry("r")
+    assert await local.result() is None
+
+
+@flow
+async def keyed():
+    await graft.step("ask", lambda: 1, key=probe.values["key"])
+    await signal("go")
+
+
+async def test_another_key_is_a_divergence(local):
+    probe.values["key"] = "a"
+    await local.start(keyed)
+    await local.reach("go")
+    probe.values["key"] = "b"
+    await local.crash()
+    await local.runs.signal("r", "go")
+    assert 'now, it calls ask(key="b")' in (await local.reach("flow", reason="gave up")).error.title
+
+
+@flow
+async def misused(how: str):
+    await (graft.step("x", print, cache="1h") if how == "cache" else graft.step("x", asyncio.sleep(0)))
+
+
+@pytest.mark.parametrize(("how", "title"), [("cache", "cannot have `cache`"), ("call", "write `lambda: f(x)`")])
+async def test_misuse_is_refused(local, how, title):
+    assert title in (await local.fail(misused, how=how)).title
