@@ -45,6 +45,7 @@ class Context:
         index: The item's index in a mapped step, the iteration number with `repeat`, otherwise None.
         undoes_key: In an undo, the idempotency key of the step being undone.
         traceparent: The attempt's W3C trace context, or an empty string if tracing is disabled.
+        run_started_ms: The run's start, in Unix milliseconds. It distinguishes runs that have had the same id.
     """
 
     run_id: str
@@ -61,6 +62,7 @@ class Context:
     _is_stopped: Callable[[], bool] = lambda: False
     _scratch: Callable[[], str] = Factory(lambda: cache(mkdtemp))
     traceparent: str = ""
+    run_started_ms: int = 0
 
     @property
     def scratch(self) -> Path:

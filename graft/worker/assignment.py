@@ -79,6 +79,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_read: Callable[[str], bool] = lambda sha256: True  # whether its namespace owns a blob; set only on the member
     traceparent: str = ""  # its W3C trace context, if tracing is enabled
     flow_caches_functions: bool = False  # so what this step imports or memoizes must be observed
+    run_started_ms: int = 0  # wall ms
     is_call: bool = False  # an async flow has called it, or the step that it undoes or checks; set only on the member
     trial_base: str | None = None  # the run's new base, if this only tests an upgrade; set only on the member
 

@@ -203,6 +203,7 @@ class Assigner:
             idempotency_key=subject if is_check or is_regular else self._keys.for_undo(run, path),
             undoes_key=subject if scope.of != NONE else "",
             undoes_replaced=is_replaced,
+            run_started_ms=run.started_wall,
             is_check=is_check,
             programs=self._decider.programs(plan),
             dataflow=self._decider.dataflow(plan, node),

@@ -112,6 +112,7 @@ class Start(Message, frozen=True):
     traceparent: str = ""
     may_hint: bool = False
     flow_caches_functions: bool = False
+    run_started_ms: int = 0
 
 
 class Cancel(Message, frozen=True):

@@ -414,4 +414,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         lambda: attempt.cancel_requested or (step is not None and step.is_abandoned) or not seconds_left(),
         assignment.workspace.make_scratch,
         assignment.traceparent,
+        run_started_ms=assignment.run_started_ms,
     )
