@@ -425,6 +425,7 @@ PYTHON_API = (
     ("Built-in steps", "graft", "shell exec_ http notify value sleep until approval signal fail"),
     ("Run-time values", "graft", "status_of error_of errors_of expression template"),
     ("Inside a step", "graft", "Context KeptFile Secret Skip NodeResult Next"),
+    ("Database steps", "graft.database", "transact atransact has_committed ahas_committed prune TransactionError"),
     ("Connecting to a cluster", "graft.client", "Client Start Started"),
     ("TLS", "graft.security.tls", "TlsFiles ClientSecurity"),
     ("Embedding a member", "graft", "Cluster Factory"),

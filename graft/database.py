@@ -1,0 +1,579 @@
+"""Exactly-once database steps, for sqlite3, psycopg 3 and SQLAlchemy sessions.
+
+A step runs at least once, because Graft's log and the user's database cannot commit together. So the database keeps
+its own record: one transaction claims a row for the step, runs the user's function and stores its result in that row.
+Either all three commit or none does, and a later attempt that finds the row returns its result.
+
+The claim comes first. An overlapping attempt then blocks on the primary key at every isolation level, and never runs
+the function unless the first one rolls back. Looking for the row and inserting it last would run the function twice.
+
+A row is in one of three states:
+
+==============  =======  ==================================================================================
+`call_digest`   result   Meaning
+==============  =======  ==================================================================================
+set             set      The transaction committed.
+set             NULL     The function ended the transaction itself, so only an operator knows what applied.
+empty           NULL     An undo found that the step had not committed, and now it never will.
+==============  =======  ==================================================================================
+
+The protocol is written once, as coroutines. With a synchronous driver they never suspend, so they need no event loop.
+No driver is imported here before the caller has passed one of its connections.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import re
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, TypeVarTuple, cast
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from graft.errors import GraftError
+from graft.usercode import Context
+from graft.usercode.by_value.files import without_digests
+from graft.values import CodecError, Decoder, Encoder
+from graft.values.classes import class_name
+from graft.worker.python.current_step import calling_step
+from graft.worker.python.typed_values import exact_value, make_decoder
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+
+__all__ = ["TransactionError", "ahas_committed", "atransact", "has_committed", "prune", "transact"]
+
+T = TypeVar("T")
+Connection = TypeVar("Connection")
+Arguments = TypeVarTuple("Arguments")
+
+MAX_RESULT_BYTES: Final = 1 << 20
+MAX_CLAIMS: Final = 5  # the table may be missing, and then an overlapping attempt may win
+
+_CREATE: Final = """CREATE TABLE IF NOT EXISTS graft_transactions (
+    id TEXT PRIMARY KEY,
+    run_id TEXT NOT NULL,
+    step_key TEXT NOT NULL,
+    call_digest TEXT NOT NULL,
+    result TEXT,
+    recorded_at BIGINT NOT NULL
+)"""
+_LOCK_CREATION: Final = "SELECT pg_advisory_xact_lock(444300617332)"  # "graft" in ASCII
+_INSERT: Final = (
+    "INSERT INTO graft_transactions (id, run_id, step_key, call_digest, result, recorded_at) "
+    "VALUES (:id, :run_id, :step_key, :call_digest, :result, :recorded_at) ON CONFLICT (id) "
+)
+_CLAIM: Final = _INSERT + "DO NOTHING"
+# Under SERIALIZABLE, an UPDATE would take predicate locks, and so make unrelated steps conflict.
+_RECORD: Final = _INSERT + "DO UPDATE SET result = excluded.result"
+_SELECT: Final = "SELECT call_digest, result FROM graft_transactions WHERE id = :id"
+_PRUNE: Final = (
+    "DELETE FROM graft_transactions WHERE recorded_at < :cutoff AND (result IS NOT NULL OR call_digest = '')"
+)
+
+# PostgreSQL's SQLSTATE, and the start of SQLite's message.
+_NO_TABLE: Final = ("42P01", "no such table: graft_transactions")
+_NO_SAVEPOINT: Final = ("3B001", "no such savepoint")
+_SERIALIZATION_FAILURE: Final = ("40001",)
+
+_BODY_HINT: Final = "return to commit, raise to roll back, and use a savepoint to roll back a part"
+
+_lock: Final = threading.Lock()
+_names: Final[WeakKeyDictionary[Context, set[object]]] = WeakKeyDictionary()  # of calls that run or have succeeded
+_busy_connections: Final[set[object]] = set()  # by `id`
+
+
+class TransactionError(GraftError):
+    """A database step was refused, because it could not be applied exactly once."""
+
+
+def transact(
+    ctx: Context,
+    connection: Connection,
+    body: Callable[[Connection, *Arguments], T],
+    /,
+    *args: *Arguments,
+    name: str = "",
+) -> T:
+    """Call `body(connection, *args)` in a transaction that commits once, however often the step runs.
+
+    The result is recorded in the same transaction, in the table `graft_transactions`. Later attempts return it without
+    calling `body`. If `body` raises, the transaction is rolled back and nothing is recorded.
+
+    Args:
+        ctx: The step's context.
+        connection: A `sqlite3.Connection`, a `psycopg.Connection`, or a SQLAlchemy `Session` for either database. It
+            must be neither in a transaction nor in autocommit mode.
+        body: A module-level function that does not commit or roll back.
+        args: Its further arguments, which must be storable and equal on every attempt.
+        name: A name that distinguishes this transaction from the step's others.
+
+    Returns:
+        The recorded result, with its exact types.
+
+    Raises:
+        TransactionError: An argument or the result is unsuitable, or the record does not match this call.
+    """
+    return cast("T", _run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name)))
+
+
+async def atransact(
+    ctx: Context,
+    connection: Connection,
+    body: Callable[[Connection, *Arguments], Awaitable[T]],
+    /,
+    *args: *Arguments,
+    name: str = "",
+) -> T:
+    """Like `transact`, for an async `body` and a `psycopg.AsyncConnection` or a SQLAlchemy `AsyncSession`."""
+    return cast("T", await _transact(ctx, _adapt(connection, is_async=True), body, args, name))
+
+
+def has_committed(ctx: Context, connection: object, /, *, name: str = "") -> bool:
+    """Return whether the step that is being undone committed its transaction.
+
+    An interrupted step is undone whether or not it did. This waits for a transaction that is still open, and after it
+    has returned False, no attempt of that step can commit.
+
+    Args:
+        ctx: The context of the step's undo.
+        connection: A connection to the step's database, as for `transact`.
+        name: The name that the step passed to `transact`.
+
+    Raises:
+        TransactionError: The caller is not an undo, the connection is unsuitable, or the outcome is unknown.
+    """
+    return _run_sync(_has_committed(ctx, _adapt(connection, is_async=False), name))
+
+
+async def ahas_committed(ctx: Context, connection: object, /, *, name: str = "") -> bool:
+    """Like `has_committed`, for a `psycopg.AsyncConnection` or a SQLAlchemy `AsyncSession`."""
+    return await _has_committed(ctx, _adapt(connection, is_async=True), name)
+
+
+def prune(connection: object, /, *, older_than: timedelta) -> int:
+    """Delete old records, except for those whose outcome is unknown, and return their number.
+
+    Args:
+        connection: A connection, as for `transact`.
+        older_than: The age of the records to delete. It must exceed the time for which a run can be resumed, retried
+            or undone, because a step without a record runs again.
+    """
+    if not isinstance(older_than, timedelta) or older_than <= timedelta(0):
+        raise TransactionError(f"`older_than` must be a positive timedelta, not {older_than!r}")
+    return _run_sync(_prune(_adapt(connection, is_async=False), int(time.time() - older_than.total_seconds())))
+
+
+# The protocol
+
+
+class _Record(NamedTuple):
+    call_digest: str
+    result: str | None
+
+
+class _TransactionEnded(Exception):
+    """The body has committed or rolled back, and may have committed more since."""
+
+
+async def _transact(ctx: Context, driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...], name: str) -> Any:
+    _check_context(ctx)
+    _check_body(body)
+    row = _make_row(ctx, ctx.idempotency_key, name, _call_digest(body, args))
+    with _reserve_name(ctx, name), _reserve_connection(driver):
+        try:
+            async with _claim(driver, row) as record:
+                if record is not None:
+                    return _decode(_recorded_result(row, record))
+                data = _encode(await _call_body(driver, body, args), "the result")
+                if len(data) > MAX_RESULT_BYTES:
+                    message = f"the result takes {len(data)} bytes; the limit is {MAX_RESULT_BYTES}"
+                    raise TransactionError(message, hint="return the ids of rows instead of their content")
+                result = _decode(data.decode())  # so that a retry is known to be able to
+                await driver.execute(_RECORD, row | {"result": data.decode()})
+                return result
+        except _TransactionEnded as ended:
+            async with _claim(driver, row):  # noqa: ASYNC120 - a rollback has removed the claim
+                pass
+            raise _unknown_outcome(row) from ended.__cause__
+
+
+async def _has_committed(ctx: Context, driver: _Driver, name: str) -> bool:
+    _check_context(ctx)
+    if not ctx.undoes_key:
+        raise TransactionError("`has_committed` works only in an undo", hint="`transact` already skips a repeat")
+    row = _make_row(ctx, ctx.undoes_key, name, call_digest="")
+    with _reserve_connection(driver):
+        async with _claim(driver, row) as record:
+            if record is not None and record.call_digest and record.result is None:
+                raise _unknown_outcome(row)
+            return record is not None and record.result is not None
+
+
+async def _prune(driver: _Driver, cutoff: int) -> int:
+    with _reserve_connection(driver):
+        try:
+            async with driver.transaction():
+                return int((await driver.execute(_PRUNE, {"cutoff": cutoff})).rowcount)
+        except Exception as error:
+            if _is_error(error, _NO_TABLE):
+                return 0
+            raise
+
+
+@asynccontextmanager
+async def _claim(driver: _Driver, row: dict[str, Any]) -> AsyncIterator[_Record | None]:
+    """Open a transaction that inserts `row`, and yield None, or else the record that has its id.
+
+    The table is created only once it proves to be missing, so a role that may not create tables can use one.
+    """
+    for remaining in reversed(range(MAX_CLAIMS)):
+        is_claimed = False
+        try:
+            async with driver.transaction():
+                record = None
+                if (await driver.execute(_CLAIM, row)).rowcount != 1:
+                    found = await _resolve((await driver.execute(_SELECT, row)).fetchone())
+                    if found is None:
+                        raise TransactionError(f"the record of `{row['step_key']}` was deleted while it was being read")
+                    record = _Record(*(part.decode() if isinstance(part, bytes) else part for part in found))
+                is_claimed = True
+                yield record
+                return
+        except Exception as error:
+            # Above READ COMMITTED, the loser of an overlap needs a new snapshot to see the winner's row.
+            if is_claimed or not remaining or not _is_error(error, _NO_TABLE + _SERIALIZATION_FAILURE):
+                raise
+            needs_table = _is_error(error, _NO_TABLE)
+        if needs_table:
+            async with driver.transaction():
+                if driver.is_postgresql:  # where concurrent `IF NOT EXISTS` statements collide in the catalog
+                    await driver.execute(_LOCK_CREATION, {})
+                await driver.execute(_CREATE, {})
+
+
+async def _call_body(driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    """Return the body's result. Raises _TransactionEnded, which shows in that a savepoint has disappeared."""
+    await driver.execute("SAVEPOINT graft_claim", {})
+    try:
+        result = body(driver.connection, *args)
+        if inspect.isawaitable(result) != driver.is_async:
+            if inspect.iscoroutine(result):
+                result.close()
+            raise TransactionError("`atransact` takes an `async def`, and `transact` takes a `def`")
+        result = await _resolve(result)
+    except Exception as error:
+        if not hasattr(getattr(error, "orig", error), "sqlite_errorcode"):  # after which SQLite may roll back by itself
+            try:
+                await driver.execute("ROLLBACK TO graft_claim", {})  # noqa: ASYNC120 - cancellation takes precedence
+            except Exception as failure:
+                if _is_error(failure, _NO_SAVEPOINT):
+                    raise _TransactionEnded from error
+        raise
+    await driver.flush()
+    try:
+        await driver.execute("RELEASE graft_claim", {})
+    except Exception as error:
+        if _is_error(error, _NO_SAVEPOINT):
+            raise _TransactionEnded from None
+        raise
+    return result
+
+
+def _make_row(ctx: Context, key: str, name: str, call_digest: str) -> dict[str, Any]:
+    """Return a row without a result. Its id includes the run's start, because run ids, and so keys, can be reused."""
+    if not isinstance(name, str):
+        raise TransactionError(f"`name` must be a string, not {name!r}")
+    return {
+        "id": hashlib.sha256(msgspec.json.encode([ctx.run_id, ctx.run_started_ms, key, name])).hexdigest(),
+        "run_id": ctx.run_id,
+        "step_key": key,
+        "call_digest": call_digest,
+        "result": None,
+        "recorded_at": int(time.time()),
+    }
+
+
+def _call_digest(body: Callable[..., Any], args: tuple[Any, ...]) -> str:
+    """Identify an operation. A key alone does not: after a retry, a map can have another item in the same position."""
+    call = _encode({"function": body.__qualname__, "args": list(args)}, "the call", order="sorted")
+    return hashlib.sha256(without_digests(call.decode()).encode()).hexdigest()
+
+
+def _recorded_result(row: dict[str, Any], record: _Record) -> str:
+    if not record.call_digest:
+        raise TransactionError(f"`{row['step_key']}` has been undone, so it can no longer commit")
+    if record.result is None:
+        raise _unknown_outcome(row)
+    if record.call_digest != row["call_digest"]:
+        raise TransactionError(
+            f"`{row['step_key']}` has already committed with another function or other arguments",
+            hint="compute times and random values in the body or in an earlier step, and give maps an `each_key`",
+        )
+    return record.result
+
+
+def _unknown_outcome(row: dict[str, Any]) -> TransactionError:
+    return TransactionError(
+        f"the body of `{row['step_key']}` committed or rolled back by itself, so it may be partly applied",
+        hint=f"in a body, {_BODY_HINT}. To run it again, revert its changes and "
+        f"DELETE FROM graft_transactions WHERE id = '{row['id']}'",
+    )
+
+
+def _check_context(ctx: object) -> None:
+    if not isinstance(ctx, Context):
+        raise TransactionError("the first argument must be the step's context", hint="give the task a parameter `ctx`")
+
+
+def _check_body(body: object) -> None:
+    """Refuse closures, partials and bound methods, whose inputs `_call_digest` cannot see."""
+    if not inspect.isfunction(body) or "<" in body.__qualname__:
+        hint = "pass its inputs as arguments, so that they can be compared with those of an earlier attempt"
+        raise TransactionError("the body must be a function that is defined at module level", hint=hint)
+
+
+def _encode(value: Any, subject: str, order: Any = None) -> bytes:
+    try:
+        return msgspec.json.encode(exact_value(value, lambda: Encoder(None)), order=order)
+    except CodecError as error:
+        raise TransactionError(f"{subject}{error.path} {error.message}", hint=error.hint) from None
+    except ValueError as error:  # such as a lone surrogate
+        raise TransactionError(f"{subject} cannot be stored: {error}") from None
+
+
+def _decode(text: str) -> Any:
+    """Restore a result with the step's own classes, which may have been sent by value."""
+    step = calling_step()
+    decoder = Decoder() if step is None else make_decoder(cast("RunningAttempt", step.attempt), pickle=False)
+    try:
+        return decoder.decode(msgspec.json.decode(text))
+    except CodecError as error:
+        raise TransactionError(error.message, hint=error.hint) from None
+
+
+@contextmanager
+def _reserve_name(ctx: Context, name: str) -> Iterator[None]:
+    """Refuse a second call that would be mistaken for a repeat of the first. A call that failed may be repeated.
+
+    Numbering the calls instead would apply one twice if their order or count differed between attempts.
+    """
+    with _lock:
+        names = _names.setdefault(ctx, set())
+    message = f"this step already has a transaction named {name!r}" if name else "this step already has a transaction"
+    _reserve(names, name, message, hint="give each further one a `name` that is the same on every attempt")
+    try:
+        yield
+    except BaseException:
+        names.remove(name)
+        raise
+
+
+@contextmanager
+def _reserve_connection(driver: _Driver) -> Iterator[None]:
+    key = id(driver.connection)
+    _reserve(_busy_connections, key, "the connection is already in a transaction", hint="open one for each step")
+    try:
+        yield
+    finally:
+        _busy_connections.remove(key)
+
+
+def _reserve(reserved: set[object], key: object, message: str, hint: str) -> None:
+    with _lock:
+        if key in reserved:
+            raise TransactionError(message, hint=hint)
+        reserved.add(key)
+
+
+def _is_error(error: Exception, signs: tuple[str, ...]) -> bool:
+    original = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's
+    return str(getattr(original, "sqlstate", None) or getattr(original, "pgcode", None) or original).startswith(signs)
+
+
+def _run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+    raise AssertionError("a synchronous driver has suspended")
+
+
+async def _resolve(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+# Drivers
+
+
+class _Driver(Protocol):
+    connection: Any
+    is_async: bool
+    is_postgresql: bool
+
+    def transaction(self) -> AbstractAsyncContextManager[None]:
+        """Commit the block, or roll it back if it raises. Raises TransactionError if it would not be atomic."""
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        """Execute a statement with `:name` placeholders, and return a cursor whose rows are tuples."""
+
+    async def flush(self) -> None:
+        """Send the writes that the library has buffered."""
+
+
+def _adapt(connection: object, *, is_async: bool) -> _Driver:
+    for module, name, adapter in _DRIVERS:
+        if isinstance(connection, getattr(sys.modules.get(module), name, ())):
+            if name.startswith("Async") != is_async:
+                hint = "`atransact` and `ahas_committed` take async connections, and the other functions do not"
+                raise TransactionError(f"a {name} is {'not ' * is_async}asynchronous", hint=hint)
+            return adapter(connection, is_async)
+    hint = "pass a sqlite3 or psycopg 3 connection, or a SQLAlchemy session"
+    raise TransactionError(f"a {class_name(type(connection))} is not a supported connection", hint=hint)
+
+
+def _check_idle(in_transaction: bool) -> None:
+    if in_transaction:
+        hint = "commit first, or move the earlier statements into the body"
+        raise TransactionError("the connection is already in a transaction", hint=hint)
+
+
+def _check_manual_commit(connection: Any) -> None:
+    """Refuse autocommit, in which whatever follows a rollback in the body would be committed without a record."""
+    is_sqlite_autocommit = hasattr(connection, "in_transaction") and connection.isolation_level is None
+    if is_sqlite_autocommit or getattr(connection, "autocommit", None) is True:
+        hint = "connect without `autocommit`, `isolation_level=None` or `isolation_level='AUTOCOMMIT'`"
+        raise TransactionError("the connection is in autocommit mode", hint=hint)
+
+
+async def _enter(stack: AsyncExitStack, manager: Any) -> Any:
+    return await stack.enter_async_context(manager) if hasattr(manager, "__aenter__") else stack.enter_context(manager)
+
+
+class _Sqlite:
+    """A sqlite3 connection. The claim begins the transaction, so it holds no lock while it waits for one."""
+
+    is_postgresql = False
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        self.connection, self.is_async = connection, is_async
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        if getattr(self.connection, "autocommit", None) is False:
+            message = "with `autocommit=False`, a sqlite3 connection is always in a transaction"
+            raise TransactionError(message, hint="connect without `autocommit`")
+        _check_idle(self.connection.in_transaction)
+        _check_manual_commit(self.connection)
+        with self.connection:
+            yield
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        cursor = self.connection.cursor()
+        cursor.row_factory = None
+        return cursor.execute(statement, parameters)
+
+    async def flush(self) -> None:
+        pass
+
+
+class _Psycopg:
+    """A psycopg connection. Its transaction block makes `commit()` and `rollback()` raise."""
+
+    is_postgresql = True
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        self.connection, self.is_async = connection, is_async
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        _check_idle(self.connection.info.transaction_status.name not in ("IDLE", "UNKNOWN"))  # UNKNOWN: it is closed
+        _check_manual_commit(self.connection)
+        if self.connection.info.pipeline_status:
+            raise TransactionError("the connection is in pipeline mode", hint="enter the pipeline in the body")
+        is_complete = False
+        async with AsyncExitStack() as stack:
+            await _enter(stack, self.connection.transaction())
+            yield
+            is_complete = not self.connection.closed
+        if not is_complete:  # the block swallows `psycopg.Rollback`, and exits quietly if the connection is closed
+            raise TransactionError("the transaction was rolled back", hint="raise an exception other than `Rollback`")
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        import psycopg
+
+        factory: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor  # the connection may have another
+        cursor = factory(self.connection, row_factory=psycopg.rows.tuple_row)
+        return await _resolve(cursor.execute(re.sub(r":(\w+)", r"%(\1)s", statement), parameters or None))
+
+    async def flush(self) -> None:
+        pass
+
+
+class _SqlAlchemy:
+    """A SQLAlchemy session. Its `begin` block refuses statements after a rollback, and listeners refuse the rest."""
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        self.connection, self.is_async = connection, is_async
+        self._session = connection.sync_session if is_async else connection
+        if self._session.bind is None:
+            raise TransactionError("the session has no engine", hint="create it with `Session(engine)`")
+        if (dialect := self._session.bind.dialect.name) not in ("sqlite", "postgresql"):
+            raise TransactionError(f"the database must be SQLite or PostgreSQL, not {dialect}")
+        self.is_postgresql = dialect == "postgresql"
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        import sqlalchemy
+
+        session, bind = self._session, self._session.bind
+        _check_idle(session.in_transaction() or (isinstance(bind, sqlalchemy.Connection) and bind.in_transaction()))
+        async with AsyncExitStack() as stack:
+            await _enter(stack, self.connection.begin())
+            self._link = await _resolve(self.connection.connection())
+            self._sync_link = self._link.sync_connection if self.is_async else self._link
+            self._transaction = session.get_transaction()
+            pooled = self._sync_link.connection
+            if self.is_postgresql:
+                _check_manual_commit(pooled.dbapi_connection)
+            elif not pooled.driver_connection.in_transaction:  # an engine may emit its own BEGIN
+                _check_manual_commit(pooled.driver_connection)
+            for event, listener in (("before_commit", self._on_commit), ("after_begin", self._on_begin)):
+                sqlalchemy.event.listen(session, event, listener)
+                stack.callback(sqlalchemy.event.remove, session, event, listener)
+            yield
+
+    def _on_commit(self, session: Any) -> None:
+        if not session.in_nested_transaction():
+            raise TransactionError("the body must not commit", hint=_BODY_HINT)
+
+    def _on_begin(self, _session: Any, _transaction: Any, link: Any) -> None:
+        if link is not self._sync_link:
+            self._transaction = None  # in case the body catches the error
+            raise TransactionError("the body must use only one of the session's engines", hint="use a step for each")
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        import sqlalchemy
+
+        return await _resolve(self._link.execute(sqlalchemy.text(statement), parameters))
+
+    async def flush(self) -> None:
+        if self._transaction is None or not self._transaction.is_active:
+            raise TransactionError("the transaction was rolled back", hint=_BODY_HINT)
+        await _resolve(self.connection.flush())
+
+
+_DRIVERS: Final[tuple[tuple[str, str, Callable[[Any, bool], _Driver]], ...]] = (
+    ("sqlite3", "Connection", _Sqlite),
+    ("psycopg", "Connection", _Psycopg),
+    ("psycopg", "AsyncConnection", _Psycopg),
+    ("sqlalchemy.orm", "Session", _SqlAlchemy),
+    ("sqlalchemy.ext.asyncio", "AsyncSession", _SqlAlchemy),
+)
