@@ -15,6 +15,7 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from itertools import count
@@ -29,6 +30,10 @@ ANYIO_POLL: Final = "_deliver_cancellation"  # the name of anyio's callback
 ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
 IN_A_TASK: Final = "move it into a `@task`, and await that"
 _AS_TASKS: Final = "wrap each in `asyncio.create_task()` first"
+
+
+class InlineExecutor(Executor):
+    """An executor whose functions a flow calls directly, for libraries that send every plain function to one."""
 
 
 class Future(asyncio.Future[Any]):
@@ -321,8 +326,12 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     def get_task_factory(self) -> None:
         return None
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> NoReturn:
-        self.refuse("an async flow cannot use a thread or a process", IN_A_TASK)
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
+        if not isinstance(executor, InlineExecutor):
+            self.refuse("an async flow cannot use a thread or a process", IN_A_TASK)
+        future = Future(self)
+        future.set_result(func(*args))
+        return future
 
 
 def _refusal(activity: str) -> Any:

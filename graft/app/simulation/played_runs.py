@@ -35,7 +35,7 @@ from graft.engine.driver.state.answers import check_signal, form_answer
 from graft.engine.records import NONE
 from graft.errors import GraftError, UsageError
 from graft.plan.actions import PythonAction, WaitAction
-from graft.plan.calls import is_async
+from graft.plan.calls import is_async, needs_coroutine
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation
 from graft.plan.tags import escape_input
@@ -277,10 +277,14 @@ class PlayedWorld(CaseWorld):
         self, mocked: MockAttempt, attempt: InlineAttempt, action: PythonAction, assignment: Assignment
     ) -> Outcome | None:
         node, base = assignment.node, assignment.base
-        function = self._program.resolve(node, base)
-        mock = self._mock_of(mocked.name, function)
+        if self.steps.functions is not None and needs_coroutine(node):
+            function, name = self.steps.functions.closure(assignment), node.name
+            action = evolve(action, with_=("dict",))  # the params are for the flow
+        else:
+            function = self._program.resolve(node, base)
+            name = getattr(function.function, "__name__", "")
+        mock = self._mock_of(mocked.name, function, name)
         settings = self.scenario.simulation.mocks.get(mocked.name)
-        name = getattr(function.function, "__name__", "")
         if (
             settings is None
             and name not in self.scenario.planned
@@ -316,9 +320,8 @@ class PlayedWorld(CaseWorld):
         data = encode_result(value, returns, assignment.max_result_bytes)
         return Outcome("succeeded", data, state=attempt.state, adds=attempt.adds)
 
-    def _mock_of(self, step: str, function: PythonFunction) -> Any:
-        """Return the function or the value that replaces a task, or `UNSET`."""
-        name = getattr(function.function, "__name__", "")
+    def _mock_of(self, step: str, function: PythonFunction, name: str) -> Any:
+        """Return the function or the value that replaces the task `name`, or `UNSET`."""
         candidates = ((self._mocks.results, step), (self._mocks.tasks, function.function), (self._mocks.results, name))
         return next((table[key] for table, key in candidates if key in table), msgspec.UNSET)
 

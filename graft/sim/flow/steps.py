@@ -26,7 +26,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
-from graft.plan.calls import is_function
+from graft.plan.calls import is_function, needs_coroutine
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.records import INPUTS
 from graft.plan.sim_settings import LOST_REPLY, OCCURRENCE, Mock, Simulation
@@ -193,8 +193,8 @@ def task_name(name: str) -> str:
 
 
 def is_call(node: Node) -> bool:
-    """Return whether a node is a task that an async flow has called, which gets its exact result or exception."""
-    return getattr(node.action, "role", "") == "call"
+    """Return whether a node is a task or a closure of an async flow, which gets its exact result or exception."""
+    return getattr(node.action, "role", "") in ("call", "inline")
 
 
 @frozen(eq=False)
@@ -277,6 +277,7 @@ class MockAttempt:
         keys: Its overlap keys, by `OverlapQuery.variable`.
         outlasts_stop: True if it ignores cancellation.
         outcome: What a function has returned or raised in place of the mock.
+        is_activation: It only runs the function of an async flow.
     """
 
     process: AttemptHost
@@ -291,6 +292,7 @@ class MockAttempt:
     keys: dict[str, Any] = Factory(dict)
     outlasts_stop: bool = False
     outcome: Outcome | None = None
+    is_activation: bool = False
 
     @property
     def id(self) -> str:
@@ -339,9 +341,10 @@ class MockWorker:
         path, node = display_path(assignment.run_id, assignment.path), assignment.node
         name, effects = known_name(path, self._simulation.results), self.effects
         self.cluster.attempt_started(assignment.key, assignment.token)
-        if self.functions is not None and is_function(node):
-            self._activate(MockAttempt(process, assignment, path, name, 1, assignment.lookup), self.functions)
-            return
+        if self.functions is not None and needs_coroutine(node):
+            activation = MockAttempt(process, assignment, path, name, 1, assignment.lookup, is_activation=True)
+            if self._activate(activation, self.functions):
+                return
         if self.functions is not None and node.name == "check" and not assignment.is_check:
             name = name if name in self._usage else node.name  # a task of that name in a sub-flow
         effects.attempt_counts[path] += 1
@@ -372,12 +375,18 @@ class MockWorker:
         if not (is_called and process.call(assignment, Path(self._simulation.base), partial(self._called, attempt))):
             self._simulate(attempt, mock, has_effect=has_effect)
 
-    def _activate(self, attempt: MockAttempt, functions: FlowFunctions) -> None:
-        """Run the function of an async flow, which has no effects and is never mocked."""
+    def _activate(self, attempt: MockAttempt, functions: FlowFunctions) -> bool:
+        """Run the function of an async flow, which has no effects and is never mocked.
+
+        Return False if it has provided the closure of an inline step, which then starts like a task.
+        """
         assignment = attempt.assignment
         self.running[attempt.process.id, assignment.key, assignment.token] = attempt
-        outcome = functions.activate(replace(assignment, lookup=without_secrets(assignment.lookup), secrets={}))
-        self.cluster.after(ACTIVATION_US, self.finish, attempt, outcome)
+        advance = functions.activate if is_function(assignment.node) else functions.find_closure
+        outcome = advance(replace(assignment, lookup=without_secrets(assignment.lookup), secrets={}))
+        if outcome is not None:
+            self.cluster.after(ACTIVATION_US, self.finish, attempt, outcome)
+        return outcome is not None
 
     def _validate(self, attempt: MockAttempt) -> None:
         """Run a param's validator if any code is real, and otherwise pass the param through. No error is injected."""
@@ -555,7 +564,7 @@ class MockWorker:
         del self.running[process.id, assignment.key, assignment.token]
         if outcome.source:
             self.observer.cache_hit(attempt, outcome.source)
-        elif self.functions is None or not is_function(assignment.node):
+        elif not attempt.is_activation:
             self.observer.attempt_finished(attempt, outcome.status, outcome.error)
         process.run_callback(process.settled, assignment, outcome)
 
@@ -564,6 +573,8 @@ class MockWorker:
     def inputs(self, attempt: MockAttempt) -> dict[str, Any]:
         """Evaluate the action's fields. Raises `ExpressionError`."""
         action = attempt.assignment.node.action
+        if needs_coroutine(attempt.assignment.node):  # an inline step has the params of its flow, and no arguments
+            return {"with_": {}}
         trees = {name: getattr(action, name) for name in evaluated_fields(type(action))}
         return {name: self._programs[tree](attempt.lookup) for name, tree in trees.items() if isinstance(tree, tuple)}
 

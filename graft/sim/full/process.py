@@ -485,9 +485,11 @@ class TrioProcess:
         base, done = external.called
         attempt.assignment = replace(attempt.assignment, base=base)
         value: Any = None
+        functions = self.cluster.worker.functions
+        closure = functions.closure(attempt.assignment) if functions and action.role == "inline" else None
         with external.scope:
             try:
-                value = await call_function(attempt, action, self._shared.environment, self.id)
+                value = await call_function(attempt, action, self._shared.environment, self.id, closure)
             except AdapterBypassed as error:
                 self._shared.abort(error)
             except (Exception, asyncio.CancelledError) as error:  # noqa: ASYNC103 - the step's own error, not Trio's

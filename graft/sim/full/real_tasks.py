@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 import trio
+from attrs import evolve
 from msgspec.structs import replace
 
 from graft.plan.actions import PythonAction
@@ -21,19 +22,28 @@ from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import in_step
 from graft.sim.full.imports import importing
 from graft.usercode.event_loops import uses_asyncio
+from graft.usercode.functions import PythonFunction
 from graft.worker.attempt import RunningAttempt
 from graft.worker.kinds.functions import bind_arguments, resolve_target, unpack_result
 from graft.worker.python.asyncio_loop import AsyncioCall
 from graft.worker.workspace import Workspace
 
 
-async def call_function(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment, member: str) -> Any:
-    """Call a task in the sandbox and return its result. Raises `StepFailure` or the task's own exception."""
+async def call_function(
+    attempt: RunningAttempt,
+    action: PythonAction,
+    environment: RunEnvironment,
+    member: str,
+    closure: PythonFunction | None,
+) -> Any:
+    """Call a task, or the closure of an inline step, in the sandbox. Raises `StepFailure` or its own exception."""
+    if closure is not None:
+        action = evolve(action, with_=("dict",))  # the params are for the flow
     sandbox = environment.sandbox
     with sandbox.original_directory():
         attempt.assignment = replace(attempt.assignment, base=attempt.assignment.base.resolve())
         with importing(attempt.assignment.path) as imported:
-            function = resolve_target(attempt, action.target)
+            function = closure or resolve_target(attempt, action.target)
         on_asyncio = function.is_async and uses_asyncio(function, attempt.assignment.base, action.event_loop)
     with environment.enter(attempt.assignment, member, imported) as call:
         assert sandbox.view is not None

@@ -67,8 +67,8 @@ def _results(plan: Plan, simulation: Simulation) -> list[tuple[str, bytes]]:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C
     results: list[tuple[str, bytes]] = []
 
-    async def call(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment, member: str) -> Any:
-        value, assignment = await call_function(attempt, action, environment, member), attempt.assignment
+    async def call(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment, *others: Any) -> Any:
+        value, assignment = await call_function(attempt, action, environment, *others), attempt.assignment
         sandbox = environment.sandbox
         with suppress(StepFailure):  # the worker reports a result that is not valid
             assert sandbox.view is not None

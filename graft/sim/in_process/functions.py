@@ -6,8 +6,10 @@ import inspect
 import os
 import re
 import traceback
+import typing
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import Context
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -19,7 +21,7 @@ from graft.async_flows.execution import Diverged, Report
 from graft.errors import UsageError
 from graft.ids import StepKey
 from graft.plan import Node
-from graft.plan.calls import JOURNAL, JournalPage, encode_activation
+from graft.plan.calls import JOURNAL, Activation, JournalPage, encode_activation, needs_coroutine
 from graft.plan.sim_settings import SLOW, VARIED, mock_table
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
 from graft.sim.in_process.examples import example_error, example_of, is_vague, json_form
@@ -27,11 +29,13 @@ from graft.sim.in_process.histories import History, Problem, SimulatedHost, cont
 from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
 from graft.sim.in_process.program import Program
 from graft.sim.rng import stream
+from graft.usercode.functions import PythonFunction
 from graft.usercode.typed_arguments import convert_typed
 from graft.values import CodecError, Decoder, Encoder
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.async_flows import final_outcome
+from graft.worker.python.closures import closure_function
 
 ALWAYS_REPLAYED: Final = 32  # activations of a history; later ones are replayed at powers of two, and at the end
 SLOW_SECONDS: Final = 10.0  # enough to lose against other mocked steps and against answers
@@ -85,7 +89,8 @@ class FlowFunctions:
         self.errors: dict[StepKey, BaseException] = {}
         self.histories: list[History] = []
         self.variables = ModuleState()
-        self._coroutines: dict[StepKey, _Coroutine] = {}
+        self._coroutines: dict[tuple[int, int], _Coroutine] = {}  # by run and scope
+        self._closures: dict[str, dict[str, tuple[Callable[..., Any], Context]]] = {}  # by name and idempotency key
         self._deadlines: list[float] = []
         self._base = program.base  # of the latest flow, which its tasks are likely to share
 
@@ -122,15 +127,15 @@ class FlowFunctions:
 
     def _coroutine(self, attempt: InlineAttempt, page: JournalPage) -> _Coroutine:
         assignment = attempt.assignment
-        if (coroutine := self._coroutines.get(assignment.key)) is not None:
+        if (coroutine := self._coroutines.get(assignment.key[:2])) is not None:
             if coroutine.host.execution.can_continue(page):
                 return coroutine
-            self._evict(self._coroutines.pop(assignment.key))
+            self._evict(self._coroutines.pop(assignment.key[:2]))
         seed = page.seed or stream(self._seed, "flow", *assignment.key, page.epoch).u64() >> 2 or 1
         readings = Readings(seed, self._observer.wall_seconds)
         history = History(assignment.node, assignment.base, replace(page, seed=seed), readings=readings.values)
         host = SimulatedHost(attempt, self._program, history)
-        coroutine = self._coroutines[assignment.key] = _Coroutine(history, host, readings, [])
+        coroutine = self._coroutines[assignment.key[:2]] = _Coroutine(history, host, readings, [])
         self._base = assignment.base
         if self._is_checking:
             self.histories.append(history)
@@ -164,6 +169,48 @@ class FlowFunctions:
         frames = traceback.walk_tb(None if error is None else error.__traceback__)
         own = [(frame, line) for frame, line in frames if frame.f_globals.get("__name__") in self._program.modules]
         return f"{os.path.basename(own[-1][0].f_code.co_filename)}:{own[-1][1]}" if own else ""
+
+    # Inline steps
+
+    def find_closure(self, assignment: Assignment) -> Outcome | None:
+        """Get the closure of an inline step from its coroutine. Return an outcome if the attempt cannot start yet."""
+        attempt = InlineAttempt(self._program.locate(assignment))
+        page = msgspec.convert(assignment.lookup(JOURNAL), JournalPage)
+        with self.isolate():
+            coroutine = self._coroutine(attempt, page)
+            coroutine.history.extend(page)
+            coroutine.readings.now = max(self._observer.wall_seconds, coroutine.readings.now)
+            try:
+                with controlled(self._program, coroutine.readings) if self.is_controlled else nullcontext():
+                    found = coroutine.host.find_closure(attempt, page)
+            except (Diverged, CodecError) as error:
+                self._observer.report(Problem("replay", "", error.message, error.hint or ""))
+                return attempt.failed(StepFailure("replay", error.message))
+        if isinstance(found, Activation):
+            return Outcome("suspended", adds=encode_activation(found))
+        if found is None:
+            return Outcome("lost")
+        self._closures.setdefault(assignment.node.name, {})[assignment.idempotency_key] = found
+        return None
+
+    def closure(self, assignment: Assignment) -> PythonFunction:
+        """Return the task for an inline step that has started."""
+        node = assignment.node
+        return closure_function(node.action.summary(), *self._closures[node.name][assignment.idempotency_key])
+
+    def _closure(self, node: Node, path: str = "") -> Callable[..., Any]:
+        """Return the function of the inline step at `path`, or else of the latest one with its name."""
+        closures = self._closures[node.name]
+        key = next((key for key in reversed(closures) if key.partition(":")[2] == path), next(reversed(closures)))
+        return closures[key][0]
+
+    def _returns(self, node: Node, path: str) -> Any:
+        """Return the annotation of a step's result."""
+        if not needs_coroutine(node):
+            return self._program.resolve(node, self._base).returns
+        with suppress(Exception):  # it has none, or one that names a local class
+            return typing.get_type_hints(self._closure(node, path))["return"]
+        return inspect.Parameter.empty
 
     # Replay
 
@@ -215,7 +262,7 @@ class FlowFunctions:
             mocked: The result that the user has set, in stored form.
             response: What a model has responded, which is used as far as it fits.
         """
-        annotation = self._program.resolve(node, self._base).returns
+        annotation = self._returns(node, path)
         if mocked is not NOT_GIVEN:
             try:
                 return _converted(annotation, mocked)
@@ -246,7 +293,8 @@ class FlowFunctions:
 
     def exception(self, node: Node, error_type: str) -> bytes:
         """Return the stored exception for an injected error such as `python.Declined`. Raises UsageError."""
-        function = inspect.unwrap(self._program.resolve(node, self._base).function)
+        code = self._closure(node) if needs_coroutine(node) else self._program.resolve(node, self._base).function
+        function = inspect.unwrap(code)
         namespaces = [getattr(function, "__globals__", {}), *map(vars, self._program.modules.values())]
         return store_exception(example_error(error_type.removeprefix("python."), namespaces))
 

@@ -1,0 +1,315 @@
+"""Durable pydantic-ai agents. In an async flow, the agent's loop is flow code, and each of its calls is an inline step.
+
+pydantic-ai assumes that a unit in the same process shares the state of its run. A replay does not run the step, so
+whatever the step changed there would differ. Two such channels are closed here: a tool gets a copy of the run's usage,
+whose change is recorded, and its events reach the run only with its result.
+
+A step's result is an envelope around pydantic-ai's JSON. Any other value has come from a mock, a check or
+`graft resolve`, and is taken for the return value of the tool or the text of the model.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
+from copy import copy
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from hashlib import blake2b
+from typing import Any, Final
+
+import graft
+import graft.flow_runtime as flow_runtime
+from graft.async_flows.loop import InlineExecutor
+from graft.errors import UsageError
+from graft.usercode.context import Context
+from graft.worker.python.current_step import running_step
+
+try:
+    from pydantic_ai import Agent, AgentRunResult, ModelAPIError, ModelHTTPError, RunContext, RunUsage, messages
+    from pydantic_ai import durable_exec as durable
+    from pydantic_ai.agent import EventStreamHandler
+    from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.models import Model
+    from pydantic_ai.tools import AgentDepsT
+except ImportError as error:
+    raise ImportError("`graft.pydantic_ai` needs its extra: pip install 'graft-flow[pydantic-ai]'") from error
+
+__all__ = ["GraftDurability", "step_context"]
+
+_METADATA_KEY: Final = "graft"
+_ENVELOPE_KEY: Final = "pydantic_ai"
+_SHARED_OPTIONS: Final = ("retry", "timeout")  # all that apply to the steps around a call, such as listing tools
+_LIVE_EVENTS: Final = "pydantic_ai.unit_bodies_run_here"  # the variable with which a unit emits directly to its run
+
+_context: ContextVar[Context | None] = ContextVar("graft_agent_step", default=None)
+_is_model_step: ContextVar[bool] = ContextVar("graft_agent_model_step", default=False)
+
+
+def step_context() -> Context:
+    """Return the `Context` of the step that runs the calling tool, for example for its `idempotency_key`.
+
+    Raises:
+        UsageError: The caller is not in a step of an agent.
+    """
+    if (context := _context.get()) is None:
+        hint = "call it in a tool without `durable=False`, and run the agent in an async flow"
+        raise UsageError("`step_context` was called outside a step of an agent", hint=hint)
+    return context
+
+
+class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
+    """A capability that makes the model calls and tool calls of an agent steps of the async flow that runs it.
+
+    Outside a flow's function, the agent runs as usual. A tool sets its step options with `metadata={"graft": {…}}`. One
+    with `durable=False` runs in the flow instead, where it can await approvals and tasks.
+
+    Args:
+        model_options: Step options for model calls, such as `retry` and `timeout`.
+        tool_options: Default step options for tool calls.
+        stream: Emit the model's text to the run's stream as it arrives, in chunks that are strings.
+        name: The prefix of step names. Defaults to the agent's name.
+        models: Further model instances that a run may select, by id.
+        event_stream_handler: A function that receives the agent's events, inside steps.
+
+    Example::
+
+        agent = Agent("openai:gpt-5", name="support", capabilities=[GraftDurability(stream=True)])
+
+
+        @flow
+        async def answer(question: str) -> str:
+            return (await agent.run(question)).output
+    """
+
+    engine_spec = durable.DurabilityEngineSpec(
+        engine_name="Graft",
+        durable_unit_noun="step",
+        durable_container_noun="flow",
+        codec=durable.JSON_CODEC,
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-outside-durable", "dynamic": "enter-never"},
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        tool_config_key=_METADATA_KEY,
+        thread_wakeable_loop=False,
+    )
+
+    def __init__(
+        self,
+        *,
+        model_options: Mapping[str, Any] | None = None,
+        tool_options: Mapping[str, Any] | None = None,
+        stream: bool = False,
+        name: str | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
+    ) -> None:
+        handler = _emitting(event_stream_handler) if stream else event_stream_handler
+        super().__init__(models=models, event_stream_handler=handler, name=name)
+        self._model_options = _checked(model_options or {}, "`model_options`")
+        self._tool_options = _checked(tool_options or {}, "`tool_options`")
+        self._handles_events = event_stream_handler is not None
+
+    @property
+    def in_durable_context(self) -> bool:
+        return _in_flow()
+
+    def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Any]:
+        return _Backend(self.name, self._model_options, self._tool_options, self._handles_events)
+
+    def get_default_run_id(self) -> str | None:
+        return str(graft.uuid4()) if _in_flow() else None
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return durable.conversation_id_from_run_id(run_id) if _in_flow() else None
+
+    def get_run_clock(self) -> Callable[[], datetime] | None:
+        return _now if _in_flow() else None
+
+    async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if not _in_flow():
+            return await super().wrap_run(ctx, handler=handler)
+        with Agent.using_thread_executor(_Executor()), durable.replay_scope(is_replaying=_is_replaying):
+            return await super().wrap_run(ctx, handler=handler)
+
+
+def _in_flow() -> bool:
+    return flow_runtime.running.get() is not None
+
+
+def _now() -> datetime:
+    return graft.now() if _in_flow() else datetime.now(UTC)
+
+
+def _is_replaying() -> bool:
+    return (step := running_step()) is not None and step.is_muted
+
+
+def _checked(options: Any, subject: str) -> dict[str, Any]:
+    if not isinstance(options, Mapping):
+        raise UsageError(f"{subject} must be a dict of step options, not {options!r}", hint='write {"timeout": "30s"}')
+    return dict(options)
+
+
+class _Executor(InlineExecutor):
+    """The executor of functions that are not async: instructions and hooks in the flow, and tools in steps."""
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        call = asyncio.to_thread(function, *args, **kwargs)  # the step waits for such a thread when it is stopped
+        return asyncio.run_coroutine_threadsafe(call, asyncio.get_running_loop())
+
+
+# Steps
+
+
+@dataclass(frozen=True)
+class _Backend(durable.DurableOperationBackend[dict[str, Any]]):
+    agent_name: str
+    model_options: dict[str, Any]
+    tool_options: dict[str, Any]
+    handles_events: bool
+
+    def bind(self, operation: durable.DurableOperation[Any, Any, Any]) -> _Operation:
+        return _Operation(self, operation)
+
+    def config_for_tool(
+        self, operation: durable.DurableOperation[Any, Any, Any], *, tool: Any, tool_name: str
+    ) -> dict[str, Any]:
+        metadata = (tool and tool.tool_def.metadata) or {}
+        own = _checked(metadata.get(_METADATA_KEY, {}), f"the `{_METADATA_KEY}` metadata of the tool `{tool_name}`")
+        return self.tool_options | own
+
+    def registrations(self) -> tuple[()]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        return 1 if (context := _context.get()) is None else context.attempt
+
+    def describe(self, operation: Any, params: Any, config: Any) -> tuple[str, dict[str, Any]]:
+        """Return the name and the options of a step. Recorded runs depend on the name."""
+        options = config or (self.model_options if operation.config_role == "model" else self.tool_options)
+        match operation.operation_id:
+            case durable.ModelRequestId():
+                return f"{self.agent_name}_model", options
+            case durable.ToolsetCallToolId():
+                return params.name, options
+            case durable.ToolsetValidateToolArgumentsId():
+                name = f"{params.name}_validate"
+            case durable.ToolsetGetToolsId(toolset_id=toolset):
+                name = f"{toolset}_tools"
+            case durable.ToolsetGetInstructionsId(toolset_id=toolset):
+                name = f"{toolset}_instructions"
+            case durable.CapabilityOperationId(capability_id=capability, operation=method):
+                name = f"{capability}_{method}"
+            case other:
+                name = durable.JournalOperationNamer(self.agent_name).operation_name(other).replace("__", "_")
+        return name, {key: options[key] for key in _SHARED_OPTIONS if key in options}
+
+
+class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
+    """An operation of an agent, each call of which is a step."""
+
+    def __init__(self, backend: _Backend, operation: durable.DurableOperation[Any, Any, Any]) -> None:
+        self._backend, self._operation = backend, operation
+        self._is_tool = isinstance(operation.operation_id, durable.ToolsetCallToolId)
+        self._is_model = isinstance(operation.operation_id, durable.ModelRequestId)
+
+    @property
+    def operation(self) -> durable.DurableOperation[Any, Any, Any]:
+        return self._operation
+
+    async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        if isinstance(self._operation.operation_id, durable.EventStreamHandlerId) and not self._backend.handles_events:
+            return None
+        run: Any = getattr(params, "ctx", None) or getattr(params, "run_context", None)
+        name, options = self._backend.describe(self._operation, params, config)
+        usage = copy(run.usage) if self._is_tool else None
+
+        async def call(ctx: Context) -> Any:
+            return await self._execute(params, usage, ctx)
+
+        try:
+            result = await graft.step(name, call, key=run and _key_of(run, self._is_tool), **options)
+        except ModelAPIError as error:
+            _restore_class(error)
+            raise
+        if not (isinstance(result, dict) and _ENVELOPE_KEY in result):
+            return self._substitute(name, result)
+        if "usage" in result:
+            run.usage.incr(durable.JSON_CODEC.load(RunUsage, result["usage"]))
+        return self._operation.result_codec.load(result[_ENVELOPE_KEY])
+
+    async def _execute(self, params: Any, usage: RunUsage | None, context: Context) -> dict[str, Any]:
+        """Run one attempt of the step, and return its envelope."""
+        _context.set(context)
+        _is_model_step.set(self._is_model)
+        for variable in copy_context():
+            if variable.name == _LIVE_EVENTS:
+                variable.set(None)
+        if usage is not None:
+            params = replace(params, ctx=replace(params.ctx, usage=copy(usage)))
+        with durable.durable_unit_scope():
+            envelope = {_ENVELOPE_KEY: self._operation.result_codec.dump(await self._operation.handler(params))}
+        if usage is not None and params.ctx.usage != usage:  # the tool has run another agent
+            envelope["usage"] = durable.JSON_CODEC.dump(RunUsage, params.ctx.usage - usage)
+        return envelope
+
+    def _substitute(self, name: str, value: Any) -> Any:
+        """Convert the result of a step whose closure has not returned it."""
+        if self._is_tool:
+            return self._operation.result_codec.load({"kind": "tool_return", "result": value})
+        if self._is_model and isinstance(value, str):
+            return messages.ModelResponse([messages.TextPart(value)])
+        if self._is_model and isinstance(value, messages.ModelResponse):
+            return value
+        hint = "give a model step a string or a `ModelResponse`; in a test, run other steps with `real`"
+        raise UsageError(f"the agent cannot use {value!r} as the result of `{name}`", hint=hint)
+
+
+def _key_of(run: RunContext[Any], is_tool: bool) -> dict[str, Any]:
+    """Identify a call among concurrent ones. The messages would not do: they have timestamps, and keep growing."""
+    parts = [run.prompt] if isinstance(run.prompt, str) else run.prompt or ()
+    prompt = "\n".join(part for part in parts if isinstance(part, str)).encode(errors="replace")
+    key: dict[str, Any] = {"turn": run.run_step, "prompt": blake2b(prompt, digest_size=6).hexdigest()}
+    responses = (message for message in reversed(run.messages) if isinstance(message, messages.ModelResponse))
+    response = next(responses, None) if is_tool else None
+    for call in response.tool_calls if response else ():
+        if call.tool_call_id == run.tool_call_id:  # as the model sent it: validation may generate defaults
+            return {"args": call.args_as_dict(), "id": call.tool_call_id} | key
+    return key
+
+
+def _restore_class(error: ModelAPIError) -> None:
+    """Make a rebuilt HTTP error a `ModelHTTPError` again. Its class shares the name of its category."""
+    if not isinstance(error, ModelHTTPError) and "status_code" in vars(error):
+        with suppress(TypeError):  # an application's own class
+            error.__class__ = type(ModelHTTPError.for_category(type(error), status_code=500, model_name=""))
+
+
+# Streaming
+
+
+def _emitting(handler: EventStreamHandler[Any] | None) -> EventStreamHandler[Any]:
+    """Return an event handler that emits the text of a model step, and passes all events on to `handler`."""
+
+    async def handle(run: RunContext[Any], events: AsyncIterable[messages.AgentStreamEvent]) -> None:
+        events = _emit_text(events)
+        if handler is not None:
+            await handler(run, events)
+        async for _ in events:
+            pass
+
+    return handle
+
+
+async def _emit_text(events: AsyncIterable[messages.AgentStreamEvent]) -> AsyncIterator[messages.AgentStreamEvent]:
+    async for event in events:
+        match event:
+            case (
+                messages.PartStartEvent(part=messages.TextPart(content=text))
+                | messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=text))
+            ) if text and _is_model_step.get():
+                step_context().emit(text)
+        yield event

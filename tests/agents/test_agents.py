@@ -1,0 +1,255 @@
+"""pydantic-ai agents in async flows, with scripted models: crashes, approvals, errors, options and mocks."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+from collections import Counter
+from contextvars import copy_context
+from dataclasses import dataclass
+
+import pytest
+from pydantic_ai import Agent, ModelHTTPError, ModelRateLimitError, ModelRetry, RunContext
+from pydantic_ai.capabilities import Hooks
+from pydantic_ai.messages import CustomEvent, ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.models.test import TestModel
+
+import graft
+from graft import Retry, approval, flow, signal, task
+from graft.errors import UsageError
+from graft.pydantic_ai import _LIVE_EVENTS, GraftDurability, step_context
+from graft.testing import Approval, play
+from tests.agents.sites import crash, local, probe, site, steady_clock  # noqa: F401
+from tests.async_flows.sites import eviction  # noqa: F401
+from tests.support.waiting import until
+
+# ruff: noqa: F811
+
+DAY = 86_400
+
+
+async def note(call):
+    """Record a call. The first one that the test holds never returns."""
+    probe.calls.append(call)
+    if call in probe.values.get("held", ()) and probe.calls.count(call) == 1:
+        await asyncio.Event().wait()
+
+
+def scripted(*calls, capabilities=(), **options):
+    """Return an agent whose model makes `calls` at once, and then answers with their results."""
+
+    async def respond(messages, info):
+        await note(f"model {len(messages) // 2 + 1}")
+        if len(messages) == 1:
+            return ModelResponse([ToolCallPart(name, args) for name, args in calls])
+        return ModelResponse([TextPart(", ".join(str(part.content) for part in messages[-1].parts))])
+
+    probe.values["agent"] = Agent(
+        FunctionModel(respond), name="shop", capabilities=[*capabilities, GraftDurability(**options)]
+    )
+    return probe.values["agent"]
+
+
+@flow
+async def ask(waits: bool = False):
+    result = await probe.values["agent"].run("hello")
+    if waits:
+        await signal("go")
+    return result.output
+
+
+@pytest.mark.parametrize("held", ["model 1", "slow", "model 2", None])
+async def test_a_crash_repeats_only_the_interrupted_call(site, held):
+    agent = scripted(("price", {"item": "slow"}), ("price", {"item": "mug"}))
+    agent.instructions(lambda: "Be brief.")
+    probe.values["held"] = [held]
+
+    @agent.tool_plain
+    async def price(item: str) -> str:
+        await note(item)
+        return f"{item} costs {len(item)}"
+
+    await site.start(ask, waits=True)
+    await (until(lambda: held in probe.calls) if held else site.reach("go"))
+    if held == "slow":
+        await site.reach("price-2", "succeeded")  # so the calls are concurrent
+    await crash(site)
+    await site.runs.signal("r", "go")
+    assert await site.result() == "slow costs 4, mug costs 3"
+    assert Counter(probe.calls) == Counter(filter(None, ["model 1", "slow", "mug", "model 2", held]))
+    assert list(site.steps()) == ["flow", "shop_model", "price", "price-2", "shop_model-2", "go"]
+
+
+@task
+def pay_back(order: str) -> str:
+    probe.calls.append("paid")
+    return f"refunded {order}"
+
+
+def refunding():
+    @scripted(("refund", {"order": "A1"})).tool_plain(durable=False)
+    async def refund(order: str) -> str:
+        try:
+            await approval(f"Refund {order}?", name="review", timeout="7d")
+        except graft.Rejected:
+            return "declined"
+        return await pay_back(order)
+
+
+@pytest.mark.parametrize("is_approved", [True, False])
+async def test_a_tool_waits_days_for_an_approval(local, eviction, is_approved):
+    refunding()
+    await local.start(ask)
+    await local.reach("review")
+    await crash(local, 3 * DAY)
+    await (local.runs.approve if is_approved else local.runs.reject)("r", "review")
+    assert await local.result() == ("refunded A1" if is_approved else "declined")
+    assert probe.calls == ["model 1", *["paid"] * is_approved, "model 2"]
+
+
+async def test_plain_tools_run_in_concurrent_threads_with_their_own_keys(local):
+    barrier = threading.Barrier(2, timeout=60)
+
+    @scripted(("meet", {}), ("meet", {})).tool_plain
+    def meet() -> str:
+        barrier.wait()
+        return step_context().idempotency_key
+
+    assert await local.run(ask) == "r:meet, r:meet-2"
+
+
+async def test_a_tool_overrides_the_default_options(local):
+    agent = scripted(("flaky", {}), ("picky", {}), tool_options={"retry": Retry(2, initial="1ms")})
+
+    @agent.tool_plain(metadata={"graft": {"retry": Retry(3, initial="1ms")}})
+    async def flaky() -> int:
+        if step_context().attempt < 3:
+            raise ConnectionError
+        return 3
+
+    @agent.tool_plain
+    async def picky() -> str:
+        if step_context().attempt < 2:
+            raise ConnectionError
+        raise ModelRetry("try again")
+
+    assert await local.run(ask) == "3, try again"
+
+
+async def test_an_interrupted_once_tool_is_resolved_with_a_plain_value(local):
+    probe.values["held"] = ["charge"]
+
+    @scripted(("charge", {})).tool_plain(metadata={"graft": {"effect": "once"}})
+    async def charge() -> str:
+        await note("charge")
+
+    await local.start(ask)
+    await until(lambda: "charge" in probe.calls)
+    await crash(local)
+    await local.reach("charge", "uncertain")
+    await local.runs.resolve("r", "charge", "did", '"receipt 7"')
+    assert await local.result() == "receipt 7"
+    assert probe.calls.count("charge") == 1
+
+
+@flow
+async def limited():
+    try:
+        await probe.values["agent"].run("hello")
+    except ModelHTTPError as error:
+        return error.status_code, isinstance(error, ModelRateLimitError)
+
+
+async def test_a_model_error_is_retried_and_keeps_its_classes(local, eviction):
+    async def respond(messages, info):
+        await note("model")
+        raise ModelHTTPError.for_category(ModelRateLimitError, status_code=429, model_name="m")
+
+    durability = GraftDurability(model_options={"retry": Retry(2, initial="1ms")})
+    probe.values["agent"] = Agent(FunctionModel(respond), name="shop", capabilities=[durability])
+    assert await local.run(limited) == (429, True)
+    assert probe.calls == ["model"] * 2
+
+
+@flow
+async def metered():
+    result = await probe.values["agent"].run("hello")
+    await pay_back(f"{result.usage.requests} {result.usage.input_tokens} {result.run_id} {result.conversation_id}")
+    await signal("go")
+    return result.usage.requests
+
+
+async def test_usage_and_ids_are_the_same_on_replay(local):
+    @scripted(("delegate", {}), ("delegate", {})).tool
+    async def delegate(ctx: RunContext) -> str:
+        return (await Agent(TestModel()).run("help", usage=ctx.usage)).output
+
+    await local.start(metered)
+    await local.reach("go")
+    await crash(local)
+    await local.runs.signal("r", "go")
+    assert await local.result() == 4
+
+
+@dataclass(kw_only=True)
+class ProgressEvent(CustomEvent):
+    pass
+
+
+async def test_the_event_of_a_tool_arrives_with_its_result(local):
+    hooks, heard = Hooks(), []
+
+    @hooks.on.event(ProgressEvent)
+    async def listen(ctx, event):
+        heard.append(await pay_back("event"))
+
+    async def respond(messages, info):
+        yield {0: DeltaToolCall("work", "{}")} if len(messages) == 1 else "done"
+
+    agent = Agent(FunctionModel(stream_function=respond), name="shop", capabilities=[hooks, GraftDurability()])
+    probe.values["agent"] = agent
+
+    @agent.tool
+    async def work(ctx: RunContext) -> None:
+        await ctx.emit(ProgressEvent())
+        probe.values["stream"] = [variable.get() for variable in copy_context() if variable.name == _LIVE_EVENTS]
+
+    await local.start(ask, waits=True)
+    await local.reach("go")
+    await crash(local)
+    await local.runs.signal("r", "go")
+    assert await local.result() == "done"
+    assert (probe.calls, heard) == (["paid"], ["refunded event"] * 2)
+    assert probe.values["stream"] == [None]  # guards the private name
+
+
+@pytest.mark.parametrize(
+    ("metadata", "title"),
+    [("5s", "must be a dict of step options"), ({"timeuot": 1}, "timeuot"), ({"cache": "1h"}, "cannot have `cache`")],
+)
+async def test_invalid_options_are_refused(local, metadata, title):
+    scripted(("tool", {})).tool_plain(name="tool", metadata={"graft": metadata})(lambda: 1)
+    assert title in (await local.fail(ask)).title
+
+
+def test_outside_a_flow_the_agent_runs_as_usual():
+    agent = Agent(TestModel(custom_output_text="hi"), name="shop", capabilities=[GraftDurability(stream=True)])
+    assert asyncio.run(agent.run("hello")).output == "hi"
+    with pytest.raises(UsageError, match="outside a step"):
+        step_context()
+
+
+def test_play_runs_or_mocks_the_steps():
+    probe.reset()
+    refunding()
+    assert play(ask, real=True, answers=[Approval("review", at="2d")]).result == "refunded A1"
+    assert play(ask, mock={"shop_model": lambda: "no"}).result == "no"
+    scripted(("price", {})).tool_plain(name="price")(lambda: 1)
+    assert play(ask, real=True, mock={"price": {"returns": 5}}).result == "5"
+
+
+def test_a_missing_extra_gives_the_install_command():
+    code = "import sys; sys.modules['pydantic_ai'] = None; import graft.pydantic_ai"
+    stderr = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False).stderr
+    assert stderr.endswith("pip install 'graft-flow[pydantic-ai]'\n")

@@ -1,0 +1,63 @@
+"""pydantic-ai's conformance suite for durable engines, on a member that is killed before each recovery."""
+
+import pytest
+from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
+
+from graft import flow, task
+from graft.pydantic_ai import GraftDurability
+from tests.agents.sites import crash, local, probe, steady_clock  # noqa: F401
+
+# ruff: noqa: F811
+
+DurableEngineSuite.pytestmark = []  # pytest-trio runs the tests, and anyio's plugin would compete for them
+
+
+@task
+def halt():
+    raise RuntimeError("only a failed run can be retried")
+
+
+@flow
+async def converse(prompt: str):
+    try:
+        probe.values["output"] = (await probe.values["agent"].run(prompt)).output
+    except Exception as error:
+        probe.values["output"] = error
+    await halt()
+
+
+class Engine:
+    """A recovery is a retry, which replays the history in a new coroutine: all of it, or up to a step."""
+
+    name = "Graft"
+
+    def __init__(self, site):
+        self.site = site
+
+    def durability(self):
+        return GraftDurability()
+
+    async def run(self, agent, prompt):
+        probe.values["agent"] = agent
+        await self.site.start(converse, prompt=prompt)
+        return await self._record()
+
+    async def recover(self, run, *, after=None):
+        await crash(self.site)
+        await self.site.runs.retry(run.id, None if after is None else run.units[after])
+        return await self._record()
+
+    async def _record(self):
+        error = (await self.site.end()).error
+        assert "only a failed run" in error.title, error
+        steps = [step for step in self.site.steps().values() if step.kind == "python"]
+        statuses = {step.path: step.status for step in steps if step.path not in ("flow", "halt")}
+        units, failed = ([path for path in statuses if statuses[path] == status] for status in ("succeeded", "failed"))
+        assert units
+        return EngineRun("r", probe.values.pop("output"), units, failed=failed)
+
+
+class TestGraft(DurableEngineSuite):
+    @pytest.fixture
+    def engine(self, local):
+        return Engine(local)
