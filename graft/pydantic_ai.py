@@ -43,6 +43,7 @@ __all__ = ["GraftDurability", "step_context"]
 _METADATA_KEY: Final = "graft"
 _ENVELOPE_KEY: Final = "pydantic_ai"
 _SHARED_OPTIONS: Final = ("retry", "timeout")  # all that apply to the steps around a call, such as listing tools
+_CHUNK_CHARS: Final = 8192  # within the size limit of a chunk, even if all are escaped
 _LIVE_EVENTS: Final = "pydantic_ai.unit_bodies_run_here"  # the variable with which a unit emits directly to its run
 
 _context: ContextVar[Context | None] = ContextVar("graft_agent_step", default=None)
@@ -311,5 +312,6 @@ async def _emit_text(events: AsyncIterable[messages.AgentStreamEvent]) -> AsyncI
                 messages.PartStartEvent(part=messages.TextPart(content=text))
                 | messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=text))
             ) if text and _is_model_step.get():
-                step_context().emit(text)
+                for start in range(0, len(text), _CHUNK_CHARS):
+                    step_context().emit(text[start : start + _CHUNK_CHARS])
         yield event

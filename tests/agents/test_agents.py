@@ -243,10 +243,10 @@ def test_outside_a_flow_the_agent_runs_as_usual():
 def test_play_runs_or_mocks_the_steps():
     probe.reset()
     refunding()
-    assert play(ask, real=True, answers=[Approval("review", at="2d")]).result == "refunded A1"
-    assert play(ask, mock={"shop_model": lambda: "no"}).result == "no"
+    assert play(ask, real=True, answers=[Approval("review", at="2d")]).result() == "refunded A1"
+    assert play(ask, mock={"shop_model": lambda: "no"}).result() == "no"
     scripted(("price", {})).tool_plain(name="price")(lambda: 1)
-    assert play(ask, real=True, mock={"price": {"returns": 5}}).result == "5"
+    assert play(ask, real=True, mock={"price": {"returns": 5}}).result() == "5"
 
 
 def test_a_missing_extra_gives_the_install_command():

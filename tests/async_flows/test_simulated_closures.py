@@ -25,14 +25,14 @@ async def squares(base: int = 3) -> list[int]:
 @pytest.mark.parametrize("page_size", [2, activations.MAX_BATCH])
 def test_play_runs_the_closures(monkeypatch, page_size):
     monkeypatch.setattr(activations, "MAX_BATCH", page_size)
-    assert play(squares, {"base": 1}, real=True).result == [4, 9, 16, 25]
+    assert play(squares, params={"base": 1}, real=True).result() == [4, 9, 16, 25]
 
 
 def test_play_mocks_them_by_name():
-    assert play(squares, mock={"offset": lambda: 0}, real=True).result == [0, 1, 4, 9]
-    assert play(squares, mock={"square": {"real": True}}).result == [1, 4, 9, 16]  # from the annotation
-    assert play(squares, mock={"square": {"returns": 7}}).result == [7] * 4
-    assert play(squares, mock={"square": lambda ctx: ctx.step}).result[:2] == ["square", "square-2"]
+    assert play(squares, mock={"offset": lambda: 0}, real=True).result() == [0, 1, 4, 9]
+    assert play(squares, mock={"square": {"real": True}}).result() == [1, 4, 9, 16]  # from the annotation
+    assert play(squares, mock={"square": {"returns": 7}}).result() == [7] * 4
+    assert play(squares, mock={"square": lambda ctx: ctx.step}).result()[:2] == ["square", "square-2"]
 
 
 @flow
@@ -44,8 +44,8 @@ async def guarded() -> str:
 
 
 def test_play_raises_their_exceptions():
-    assert play(guarded, real=True).result == "invalid"
-    assert play(guarded, mock={"parse": {"errors": [ValueError]}}).result == "invalid"
+    assert play(guarded, real=True).result() == "invalid"
+    assert play(guarded, mock={"parse": {"errors": [ValueError]}}).result() == "invalid"
 
 
 SOURCE = """
