@@ -38,8 +38,8 @@ class AttemptHost(Protocol):
     def settled(self, assignment: Assignment, outcome: Outcome) -> None:
         """Report the outcome of an attempt."""
 
-    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
-        """Call a step's real function from `base`. Return False if this tier cannot."""
+    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
+        """Call a step's real function from `base`, or the task for its closure. Return False if this tier cannot."""
 
 
 class FlowMember(AttemptHost, Protocol):

@@ -408,5 +408,5 @@ class FlowProcess:
         self.orchestrator.attempts.settled(assignment, outcome, CLUSTER_VERSION)
         self.execute(self.orchestrator.attempts.submit())
 
-    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
+    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
         return False

@@ -372,8 +372,13 @@ class MockWorker:
         if (outcome := self.call(attempt)) is not None:
             attempt.outcome, has_effect = outcome, outcome.status == "succeeded"
         is_called = mock.real and has_effect and node.kind == "python"
-        if not (is_called and process.call(assignment, Path(self._simulation.base), partial(self._called, attempt))):
+        if not (is_called and self._call_real(attempt)):
             self._simulate(attempt, mock, has_effect=has_effect)
+
+    def _call_real(self, attempt: MockAttempt) -> bool:
+        assignment, base = attempt.assignment, Path(self._simulation.base)
+        closure = self.functions.closure(assignment) if self.functions and needs_coroutine(assignment.node) else None
+        return attempt.process.call(assignment, base, partial(self._called, attempt), closure)
 
     def _activate(self, attempt: MockAttempt, functions: FlowFunctions) -> bool:
         """Run the function of an async flow, which has no effects and is never mocked.

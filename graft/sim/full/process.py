@@ -474,19 +474,17 @@ class TrioProcess:
         finally:
             del self._attempts[key]
 
-    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
+    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
         """Arrange for the attempt's task to call the real function."""
-        self._attempts[assignment.key, assignment.token].called = (base, done)
+        self._attempts[assignment.key, assignment.token].called = (base, done, closure)
         return True
 
     async def _call(self, attempt: RunningAttempt, action: PythonAction, external: _ExternalAttempt) -> Any:
         assert external.called is not None
         assert self._shared.environment is not None
-        base, done = external.called
+        base, done, closure = external.called
         attempt.assignment = replace(attempt.assignment, base=base)
         value: Any = None
-        functions = self.cluster.worker.functions
-        closure = functions.closure(attempt.assignment) if functions and action.role == "inline" else None
         with external.scope:
             try:
                 value = await call_function(attempt, action, self._shared.environment, self.id, closure)
@@ -532,7 +530,7 @@ class _ExternalAttempt:
     ended: trio.Event = field(factory=trio.Event)
     outcome: Outcome | None = None
     is_lost: bool = False
-    called: tuple[Path, Callable[[Outcome], None]] | None = None
+    called: tuple[Path, Callable[[Outcome], None], Any] | None = None
     scope: trio.CancelScope = field(factory=trio.CancelScope)
 
 
