@@ -41,7 +41,7 @@ class MockJob:
         self.outcome = outcome
         self.on_finished(self)
 
-    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None]) -> bool:
+    def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
         return False
 
 
