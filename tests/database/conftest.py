@@ -31,6 +31,8 @@ def postgresql():
             nobody = pwd.getpwnam("nobody")
             shutil.chown(directory, nobody.pw_uid, nobody.pw_gid)
             options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+            if not all(parent.stat().st_mode & 0o001 for parent in programs.parents):  # such as below /root
+                programs = shutil.copytree(programs.parent, Path(directory, "programs"), symlinks=True) / "bin"
         initdb = [programs / "initdb", "-A", "trust", "-U", "graft", "-E", "UTF8", "--no-locale", "--no-sync", "data"]
         subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
         log = Path(directory, "log")
