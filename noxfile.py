@@ -214,7 +214,7 @@ def release(session: nox.Session) -> None:
 @nox.session
 def docs(session: nox.Session) -> None:
     """Build the documentation in docs/_build/html, with warnings as errors."""
-    _sync(session, "--group=docs", "--extra=otel")  # the metrics reference imports every server module
+    _sync(session, "--group=docs", "--extra=otel", "--extra=pydantic-ai")  # the references import every module
     session.run("python", "docs/generate.py", "--check")
     shutil.rmtree("docs/_build", ignore_errors=True)
     session.run(

@@ -285,8 +285,9 @@ def _key_of(run: RunContext[Any], is_tool: bool) -> dict[str, Any]:
 def _restore_class(error: ModelAPIError) -> None:
     """Make a rebuilt HTTP error a `ModelHTTPError` again. Its class shares the name of its category."""
     if not isinstance(error, ModelHTTPError) and "status_code" in vars(error):
+        category: Any = type(error)
         with suppress(TypeError):  # an application's own class
-            error.__class__ = type(ModelHTTPError.for_category(type(error), status_code=500, model_name=""))
+            error.__class__ = type(ModelHTTPError.for_category(category, status_code=500, model_name=""))
 
 
 # Streaming
