@@ -154,6 +154,39 @@ async def test_an_interrupted_once_tool_is_resolved_with_a_plain_value(local):
 
 
 @flow
+async def several():
+    agent = probe.values["agent"]
+    results = await asyncio.gather(*(agent.run(prompt) for prompt in probe.values["order"]))
+    outputs = dict(zip(probe.values["order"], (result.output for result in results), strict=True))
+    await signal("go")
+    async with agent.run_stream("c", message_history=results[0].all_messages()) as streamed:
+        outputs["c"] = await streamed.get_output()
+    with graft.move_on_after("10ms"):
+        await agent.run("held")
+    return outputs
+
+
+async def test_runs_keep_their_results_in_any_order_and_can_be_cancelled(local):
+    async def respond(messages, info):
+        await note(prompt := messages[-1].parts[-1].content)
+        return ModelResponse([TextPart(prompt.upper())])
+
+    async def stream(messages, info):
+        yield f"after {len(messages) - 1}"
+
+    agent = Agent(FunctionModel(respond, stream_function=stream), name="shop", capabilities=[GraftDurability()])
+    agent.output_validator(lambda text: f"{text}.")
+    probe.values.update(agent=agent, order="ab", held=["held"])
+    await local.start(several)
+    await local.reach("go")
+    probe.values["order"] = "ba"  # as a set may in another process
+    await crash(local)
+    await local.runs.signal("r", "go")
+    assert await local.result() == {"a": "A.", "b": "B.", "c": "after 2."}
+    assert local.statuses()["shop_model-4"] == "cancelled"
+
+
+@flow
 async def limited():
     try:
         await probe.values["agent"].run("hello")
