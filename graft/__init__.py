@@ -16,6 +16,8 @@ TYPE_CHECKING = False  # importing `typing` would delay the Ctrl-C handler
 if TYPE_CHECKING:
     from typing import Any
 
+    from graft.api.interaction import PublishedState as PublishedState
+    from graft.api.interaction import StreamItem as StreamItem
     from graft.async_flows.api import now as now
     from graft.async_flows.api import random as random
     from graft.async_flows.api import restart as restart
@@ -29,19 +31,24 @@ if TYPE_CHECKING:
     from graft.async_flows.scopes import move_on_after as move_on_after
     from graft.async_flows.scopes import open_nursery as open_nursery
     from graft.client.client import Client as Client
+    from graft.errors import RequestRejected as RequestRejected
     from graft.member.server.cluster import Cluster as Cluster
     from graft.member.server.cluster import Factory as Factory
     from graft.sdk.exceptions import RunBlocked as RunBlocked
     from graft.sdk.exceptions import RunCancelled as RunCancelled
     from graft.sdk.exceptions import RunFailed as RunFailed
     from graft.sdk.functions import aget_run as aget_run
+    from graft.sdk.functions import arequest_with_start as arequest_with_start
     from graft.sdk.functions import aresume_runs as aresume_runs
     from graft.sdk.functions import arun as arun
+    from graft.sdk.functions import asignal_with_start as asignal_with_start
     from graft.sdk.functions import astart as astart
     from graft.sdk.functions import get_run as get_run
+    from graft.sdk.functions import request_with_start as request_with_start
     from graft.sdk.functions import resume_runs as resume_runs
     from graft.sdk.functions import run as run
     from graft.sdk.functions import shutdown as shutdown
+    from graft.sdk.functions import signal_with_start as signal_with_start
     from graft.sdk.functions import start as start
     from graft.sdk.handles import AsyncRun as AsyncRun
     from graft.sdk.handles import Run as Run
@@ -81,6 +88,9 @@ if TYPE_CHECKING:
     from graft_dsl.python import until as until
     from graft_dsl.python import value as value
     from graft_dsl.python.inline_steps import step as step
+    from graft_dsl.python.interaction import Request as Request
+    from graft_dsl.python.interaction import publish as publish
+    from graft_dsl.python.interaction import requests as requests
 
 sys.meta_path.append(AliasImporter())
 
@@ -96,7 +106,10 @@ _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat
     scope secret shell signal sleep state status_of task template until value
 """
-_RUN_API = "aget_run aresume_runs arun astart get_run resume_runs run shutdown start"
+_RUN_API = """
+    aget_run arequest_with_start aresume_runs arun asignal_with_start astart get_run request_with_start resume_runs run
+    shutdown signal_with_start start
+"""
 _MODULES = {
     "Client": "graft.client.client",
     "Cluster": "graft.member.server.cluster",
@@ -109,6 +122,9 @@ _MODULES = {
     "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
     "step": "graft_dsl.python.inline_steps",
+    "RequestRejected": "graft.errors",
+    **dict.fromkeys(("PublishedState", "StreamItem"), "graft.api.interaction"),
+    **dict.fromkeys(("Request", "publish", "requests"), "graft_dsl.python.interaction"),
     **dict.fromkeys(("now", "random", "restart", "uuid4"), "graft.async_flows.api"),
     **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
     **dict.fromkeys(
@@ -121,7 +137,7 @@ _MODULES = {
 }
 
 # For `from graft import *`, which must not shadow the `run` or `random` of an existing program.
-_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft_dsl.python.inline_steps")
+_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft.api", "graft.errors", "graft_dsl.python.")
 __all__ = [name for name, module in _MODULES.items() if not module.startswith(_NOT_EXPORTED)]
 
 

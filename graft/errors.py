@@ -19,6 +19,7 @@
     |   +-- NoQuorum, NotReady, NoRoom
     +-- Unreachable
     +-- Denied
+    +-- RequestRejected
     +-- graft.RunFailed, graft.RunBlocked
 
 A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, which `graft.RunFailed` carries.
@@ -87,6 +88,10 @@ class UnknownFlow(UsageError):
 
 class RunConflict(UsageError):
     """The run's current state does not allow the operation."""
+
+
+class RequestRejected(GraftError):
+    """A flow answered a request with `reject`. `message` is its reason."""
 
 
 class ExpressionError(GraftError):

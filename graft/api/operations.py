@@ -91,6 +91,16 @@ class Signal:
 
 
 @frozen
+class Request:
+    """A request to deliver a request to an async flow. `Service.reply` returns its reply. See `Client.request`."""
+
+    run_id: str
+    name: str
+    data: Any = None
+    id: str = ""
+
+
+@frozen
 class Cancel:
     """A request to cancel a run or one of its steps. See `Client.cancel`."""
 
@@ -115,7 +125,7 @@ class Unpause:
     reason: str = ""
 
 
-Operation = Resume | Retry | Upgrade | Resolve | Approve | Reject | Signal | Cancel | Pause | Unpause
+Operation = Resume | Retry | Upgrade | Resolve | Approve | Reject | Signal | Request | Cancel | Pause | Unpause
 OPERATIONS: Final[dict[str, type[Operation]]] = {record.__name__.lower(): record for record in get_args(Operation)}
 
 

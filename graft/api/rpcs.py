@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from graft.api.wire import RECORDS, pack, unpack
 from graft.engine import commands
 from graft.engine.commands import StartRun
+from graft.plan.calls import ASYNC_FLOWS_SINCE
 
 
 @attrs.frozen
@@ -44,6 +45,9 @@ RPCS: Final = {
     "summary": Rpc("Workflows", "Summary"),
     "step": Rpc("Workflows", "Step"),
     "progress": Rpc("Workflows", "Progress"),
+    "published": Rpc("Workflows", "Published", since=ASYNC_FLOWS_SINCE),
+    "stream_page": Rpc("Workflows", "ReadStream", since=ASYNC_FLOWS_SINCE),
+    "reply": Rpc("Workflows", "Reply", since=ASYNC_FLOWS_SINCE),
     "log_slices": Rpc("Workflows", "SliceLogs"),
     "artifacts": Rpc("Workflows", "Artifacts"),
     "inbox": Rpc("Workflows", "Inbox"),

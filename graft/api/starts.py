@@ -15,6 +15,23 @@ _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32, which avo
 
 
 @frozen
+class Message:
+    """A signal or a request to deliver together with a start.
+
+    Attributes:
+        name: Its name.
+        data: Its payload, as JSON data.
+        id: An idempotency key. The reply to a request is read by it.
+        is_request: False for a signal.
+    """
+
+    name: str
+    data: Any = None
+    id: str = ""
+    is_request: bool = False
+
+
+@frozen
 class Start:
     """A request to start a run.
 
@@ -29,6 +46,7 @@ class Start:
         moment: The scheduled time, as Unix time in milliseconds.
         no_cache: Ignore cached results.
         retention: A new retention policy for the flow's runs. None leaves it unchanged.
+        message: A signal or a request. A new run gets it atomically with its start, and an existing one as usual.
     """
 
     plan: Plan
@@ -41,6 +59,7 @@ class Start:
     moment: int = 0
     no_cache: bool = False
     retention: RunRetention | None = None
+    message: Message | None = None
 
 
 def new_run_id(name: str, wall_ms: int, entropy: int) -> str:

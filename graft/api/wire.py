@@ -21,6 +21,7 @@ from graft.api.deployments import (
     TriggerView,
     VersionView,
 )
+from graft.api.interaction import PublishedView, ReplyView, StreamItem, StreamPage
 from graft.api.logs import LogLine
 from graft.api.membership import (
     ChangeResult,
@@ -78,6 +79,7 @@ RECORDS: Final[tuple[type, ...]] = (
     AuditPage,
     QuotaView,
     CallView,
+    *(PublishedView, ReplyView, StreamItem, StreamPage),
 )
 
 

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.app.data_directory import has_owner, stopped_at
-from graft.errors import GraftError
+from graft.errors import GraftError, RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.platform import LINUX
 from graft.platform.wall_clock import now_ms
@@ -125,6 +125,21 @@ class StoredRuns(StateReader):
 
     async def _run_blocking(self, read: Callable[[], LogSlice]) -> LogSlice:
         return read()
+
+    async def _wait_until(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while True:
+            is_active = self._is_active(run_id)  # before the check, so that nothing is missed
+            if is_ready() or time.monotonic() >= deadline:
+                return
+            if not is_active:
+                raise RunConflict(f"no process is running {run_id}", hint=f"`graft resume {run_id}` continues it")
+            await self._sleep()
+
+    async def _catch_up(self) -> None:
+        """Outlast the interval at which the owner flushes its state."""
+        await self._sleep()
+        await self._sleep()
 
     def _is_active(self, run_id: str) -> bool:
         has_same_owner = self._owner is None or self._owner.is_alive()

@@ -33,6 +33,7 @@ from graft.async_flows import scopes, steps
 from graft.async_flows.exceptions import FlowError, StepFailed, from_record, position_of, rebuild_exception, with_origin
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import Task
+from graft.async_flows.outbox import Outbox
 from graft.async_flows.source_lines import suspended_line
 from graft.async_flows.steps import CallOutcome, PendingCall, StepSpec, describe_call
 from graft.errors import GraftError
@@ -47,14 +48,17 @@ from graft.plan.calls import (
     JournalPage,
     NewCall,
     PageEntry,
+    Reply,
 )
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.statuses import CANCELLED_BY_FLOW, NO_ANSWER
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError, Decoder
+from graft.values.json_data import encode_json
 
 MAX_SUMMARY: Final = 100  # characters
+MAX_PROBLEM: Final = 500  # characters that describe an ill-typed request
 DRAIN_ROUNDS: Final = 20
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
@@ -70,6 +74,9 @@ class Services(Protocol):
 
     def secret_param(self, value: Any) -> str | None:
         """Return the name of the secret param that has this value, if one does."""
+
+    def has_secret(self, data: bytes) -> bool:
+        """Return whether JSON contains one of the run's secrets."""
 
     def encode(self, value: Any, allows_pickle: bool) -> Any:
         """Return the exact stored form of a value. Raises CodecError."""
@@ -147,6 +154,7 @@ class Execution(steps.StepLoop):
         self._recorded: dict[int, PendingCall] = {}  # by ordinal
         self._cancels: dict[int, int] = {}  # not recorded yet: positions by ordinal
         self._templates: set[int] = set()
+        self._outbox = Outbox()
         context.run(flow_runtime.running.set, self)
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self))
 
@@ -172,9 +180,10 @@ class Execution(steps.StepLoop):
         services.set_replaying(False)
         if not page.is_rewound:
             self._check_nothing_is_new()
-        if not self._ended_at:
+        self._outbox.discard(self._seen)
+        if (limit := self._outbox.limit(self._position)) < self._ended_at or not self._ended_at:
             try:
-                return Report("suspended", self._suspension())
+                return Report("suspended", self._suspension(limit))
             except GraftError as error:
                 self._fatal = error
         return self._final_report()
@@ -209,6 +218,7 @@ class Execution(steps.StepLoop):
             self._position += 1
         else:
             event = self._prepare(entry)  # it may fail, so nothing has changed yet
+            self._outbox.discard(self._seen)
             self._position += 1
             self._services.set_replaying(self._position <= self._seen)
             self.now = max(self.now, (entry.number - self.started_at) / 1000)
@@ -235,6 +245,8 @@ class Execution(steps.StepLoop):
 
     def _outcome(self, call: PendingCall, entry: PageEntry) -> CallOutcome:
         decoder, error = self._services.decoder(self.allows_pickle), None
+        if entry.request_id and not call.cancelled_at:
+            return CallOutcome(entry.ordinal, _received_request(call, entry, decoder))
         if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
             try:
                 value = call.spec.restore(self._services.load(entry.value), decoder)
@@ -328,7 +340,9 @@ class Execution(steps.StepLoop):
 
     def _final_report(self) -> Report:
         assert self._main is not None
-        activation, error, value = Activation(self.epoch, self.consumed, seed=self.seed), self._fatal, None
+        published, replies = self._outbox.up_to(self._outbox.limit(self._position))
+        activation = Activation(self.epoch, self.consumed, seed=self.seed, published=published, replies=replies)
+        error, value = self._fatal, None
         if error is None:
             try:
                 value = self._main.result()
@@ -483,6 +497,30 @@ class Execution(steps.StepLoop):
         if call.cancelled_at:
             self._cancels[entry.ordinal] = call.cancelled_at
 
+    # Callers
+
+    def publish(self, fields: Mapping[str, Any]) -> None:
+        """Set fields of the published state. Raises UsageError."""
+        if not self.is_draining:
+            encoded = {name: self._encode_sent(value, f"the field `{name}`") for name, value in fields.items()}
+            self._encode_sent(list(fields), "the name of a field")
+            self._outbox.publish(self._position, encoded)
+
+    def reply(self, id: str, status: Any, value: Any) -> None:
+        """Answer a request. Raises UsageError."""
+        if not self.is_draining:
+            self._outbox.reply(self._position, Reply(id, status, msgspec.Raw(self._encode_sent(value, "the reply"))))
+
+    def _encode_sent(self, value: Any, subject: str) -> bytes:
+        if isinstance(value, steps._Awaitable):
+            value._unawaited()
+        with self._serving():
+            data = encode_json(value, subject)
+            has_secret = self._position > self._seen and self._services.has_secret(data)
+        if has_secret:  # not catchable, since a replay may have other secrets
+            self.refuse(f"{subject} contains a secret", "callers would see it: send something else")
+        return data
+
     # Divergence
 
     def _diverged(self, recorded: str, replayed: str) -> Diverged:
@@ -516,11 +554,15 @@ class Execution(steps.StepLoop):
 
     # Suspension
 
-    def _suspension(self) -> Activation:
-        """Report the unrecorded calls, or as many as fit. Raises GraftError if one is invalid."""
-        calls, templates, size, seen = list[NewCall](), dict[int, msgspec.Raw](), 0, self._position
+    def _suspension(self, seen: int) -> Activation:
+        """Report the unrecorded calls up to a position, or as many as fit. Raises GraftError if one is invalid."""
+        published, replies = self._outbox.up_to(seen)
+        size = sum(map(len, published.values())) + sum(len(reply.value) + len(reply.id) for reply in replies)
+        calls, templates = list[NewCall](), dict[int, msgspec.Raw]()
         for call in self._unrecorded.values():
             assert call.record is not None
+            if call.record.cause > seen:
+                break
             if len(calls) == MAX_BATCH or size > MAX_BATCH_BYTES:
                 seen = call.record.cause - 1
                 break
@@ -541,7 +583,10 @@ class Execution(steps.StepLoop):
                 )
             )
         cancels, lines = tuple(sorted(self._cancels.items())), self._waiting_lines()
-        return Activation(self.epoch, self.consumed, False, seen, self.seed, templates, tuple(calls), cancels, lines)
+        activation = Activation(
+            self.epoch, self.consumed, False, seen, self.seed, templates, tuple(calls), cancels, lines
+        )
+        return msgspec.structs.replace(activation, **self._outbox.up_to(seen)._asdict())
 
     def _waiting_lines(self) -> str:
         calls = islice((call for calls in (self._recorded, self._unrecorded) for call in calls.values()), 50)
@@ -596,6 +641,15 @@ class Execution(steps.StepLoop):
 
 def digest_of(data: bytes) -> int:
     return int.from_bytes(blake2b(data, digest_size=8).digest(), "big") >> 2 or 1
+
+
+def _received_request(call: PendingCall, entry: PageEntry, decoder: Decoder) -> tuple[str, Any, str]:
+    """Return the id and the data of a request, and why it does not match its type, if it does not."""
+    try:
+        return entry.request_id, call.spec.restore(entry.value, decoder), ""
+    except Exception as error:  # a validator may raise anything, and no caller's data may stop the run
+        problem = str(error) or type(error).__name__
+        return entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode()
 
 
 async def _close(generator: Any) -> None:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 
+from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.run_monitor import RunMonitor
 from graft.client.link import Link
-from graft.client.streams import Pump, resumable_stream
+from graft.client.streams import POLL_SECONDS, Pump, resumable_stream
 from graft.errors import Denied, GraftError, UsageError, too_old
+from graft.transport.channel import Channel
 from graft.transport.compatibility import RELEASE_CLUSTER_VERSION
 from graft.transport.proto import graft_pb2 as pb
 
 T = TypeVar("T")
+
+MAX_LONG_POLLS: Final = 100  # of the calls that a connection allows
 
 
 class ClientCalls:
@@ -26,11 +30,31 @@ class ClientCalls:
         self.environment = environment
         self.member_links: dict[str, Link] = {}  # by address, for the reads that go to every member
         self.monitor: RunMonitor | None = None
+        self._long_polls = 0
 
     async def __call__(self, service: str, method: str, request: Any, seconds: float | None = None) -> Any:
         """Make an idempotent call, and return its reply."""
         timeout = self.seconds if seconds is None else seconds
         return await self.link.retry(lambda channel, _: channel.call(service, method, request, timeout=timeout))
+
+    async def long_poll(self, service: str, method: str, request: Any) -> Any:
+        """Make a call that waits up to its `wait_seconds`. Beyond a limit it polls, to leave room for others."""
+        seconds = min(request.wait_seconds, MAX_WAIT_SECONDS)
+
+        async def attempt(channel: Channel, _: int) -> Any:
+            await channel.ensure_connected()
+            if self._long_polls < MAX_LONG_POLLS and channel.can_hold_stream():
+                self._long_polls, request.wait_seconds = self._long_polls + 1, seconds
+                try:
+                    return await channel.call(service, method, request, timeout=self.seconds + seconds)
+                finally:
+                    self._long_polls -= 1
+            await trio.sleep(min(seconds, POLL_SECONDS))
+            async with channel.poll_slots:
+                request.wait_seconds = 0
+                return await channel.call(service, method, request, timeout=self.seconds)
+
+        return await self.link.retry(attempt, streams=True)
 
     def stream(self, pump: Pump[T], progress: Callable[[], int]) -> AsyncGenerator[T, None]:
         """Read a stream across reconnections. See `graft.client.streams`."""

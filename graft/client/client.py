@@ -7,6 +7,7 @@ A method marked `remote` has no body, because `graft.api.rpcs` describes its req
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -27,6 +28,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self, TypeVar, 
 
 import msgspec
 import trio
+from attrs import evolve
 
 from graft.api import operations
 from graft.api.access import (
@@ -42,6 +44,18 @@ from graft.api.bundle_contents import BundleContents, SentBundle
 from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
 from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, ScheduleView
 from graft.api.inspection import Inspection, LogQuery, LogSlice
+from graft.api.interaction import (
+    WAIT_SECONDS,
+    PublishedState,
+    PublishedView,
+    ReplyView,
+    StreamItem,
+    StreamPage,
+    check_after,
+    to_state,
+    wait_for_reply,
+    wait_for_state,
+)
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost
@@ -61,7 +75,7 @@ from graft.api.runs import (
     StepResult,
 )
 from graft.api.spilled_values import load_run, load_step
-from graft.api.starts import Start
+from graft.api.starts import Message, Start
 from graft.api.wire import pack, unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
@@ -215,6 +229,8 @@ class Client:
             **{name: value for name, value in context.items() if name in message_type.DESCRIPTOR.fields_by_name},
         )
         call = partial(calls, rpc.service, rpc.name, request, self._change_seconds if rpc.is_slow else None)
+        if arguments.get("wait_seconds", 0) > 0:
+            call = partial(calls.long_poll, rpc.service, rpc.name, request)
         return decode_reply(await (call_since(calls, rpc.since, call) if rpc.since else call()))
 
     @property
@@ -237,6 +253,7 @@ class Client:
         no_cache: bool = False,
         bundle: Path | str | None = None,
         retention: RunRetention | None = None,
+        message: Message | None = None,
     ) -> str:
         """Start a run, and return its id once the start is durable.
 
@@ -252,6 +269,7 @@ class Client:
             no_cache: Ignore cached results.
             bundle: A local flow directory to upload and use instead of `base`.
             retention: A new retention policy for the flow's runs. None leaves it unchanged.
+            message: A signal or a request for the run. A new run gets it atomically with its start.
 
         Raises:
             InvalidParams: If `params` does not match the flow's declarations.
@@ -260,17 +278,23 @@ class Client:
         """
         if bundle is not None:
             base = (await self.send_bundle(plan, bundle)).base
-        return await self.start_run(
-            Start(plan, params or {}, base, run_id, given or {}, excluded, schedule, moment, no_cache, retention)
-        )
+        start = Start(plan, params or {}, base, run_id, given or {}, excluded, schedule, moment, no_cache, retention)
+        return await self.start_run(evolve(start, message=message))
 
-    async def start_flow(self, name: str, params: Mapping[str, Any] | None = None, *, run_id: str | None = None) -> str:
+    async def start_flow(
+        self,
+        name: str,
+        params: Mapping[str, Any] | None = None,
+        *,
+        run_id: str | None = None,
+        message: Message | None = None,
+    ) -> str:
         """Start the current version of a deployed flow. Otherwise like `start`.
 
         Raises:
             UnknownFlow: If no flow with this name is deployed.
         """
-        return await self.start_run(await deployed_start(self, name, params or {}, run_id))
+        return await self.start_run(evolve(await deployed_start(self, name, params or {}, run_id), message=message))
 
     async def start_run(self, start: Start) -> str:
         """Start the run that a `Start` record describes. Otherwise like `start`."""
@@ -522,6 +546,50 @@ class Client:
         if address not in links:
             links[address] = self._new_link([address], self._call.nursery, retry_seconds)
         yield links[address]
+
+    # Published state, requests and streams
+
+    async def state(self, run_id: str, after: int | None = None) -> PublishedState:
+        """Return the fields that a run has published. With `after`, wait for a later version or the end of the run."""
+        return to_state(await wait_for_state(self, run_id, after))
+
+    async def request(self, run_id: str, name: str, data: Any = None, id: str = "") -> Any:
+        """Send a request to an async flow, and wait for its reply. Cancelling the call does not withdraw the request.
+
+        Args:
+            name: The name in `graft.requests`.
+            data: The payload, as JSON data.
+            id: An idempotency key. A repeated request is not handled again, and gets the same reply.
+
+        Raises:
+            RequestRejected: If the flow rejects it.
+            UsageError: If `data` is too large or has the wrong type.
+            RunConflict: If the flow ends or restarts without replying, or `id` belongs to a different request.
+        """
+        await self.submit(operations.Request(run_id, name, data, id := id or secrets.token_hex(8)))
+        return (await wait_for_reply(self, run_id, id)).result()
+
+    async def stream(self, run_id: str, after: int = 0) -> AsyncGenerator[StreamItem, None]:
+        """Yield each item of a run's stream after an offset exactly once, even if members fail, until the run ends."""
+        while True:
+            page = await self.stream_page(run_id, check_after(after), WAIT_SECONDS)
+            for item in page.items:
+                yield item
+            if page.is_last:
+                return
+            after += len(page.items)
+
+    @remote
+    async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
+        """Return a run's published state. Wait up to `wait_seconds` (at most 60) for a version beyond `after`."""
+
+    @remote
+    async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
+        """Return the outcome of a request. Wait up to `wait_seconds` (at most 60) while it is pending."""
+
+    @remote
+    async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
+        """Return up to 1000 stream items after an offset. Wait up to `wait_seconds` (at most 60) if there are none."""
 
     # Operations
 

@@ -19,13 +19,14 @@ from attrs import define, field, frozen
 
 from graft.api.channels import acquire, put, take
 from graft.api.spilled_values import is_oversized
-from graft.api.starts import Start, new_run_id
+from graft.api.starts import Message, Start, new_run_id
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
 from graft.client.streams import first_error
-from graft.errors import GraftError, Rejected, Unreachable
+from graft.errors import GraftError, Rejected, Unreachable, UsageError, too_old
 from graft.plan import Plan, encode
+from graft.plan.calls import ASYNC_FLOWS_SINCE
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
 from graft.transport.channel import Channel
@@ -169,6 +170,13 @@ def retention_message(retention: RunRetention | None) -> pb.Retention | None:
     return None if retention is None else pb.Retention(keep=retention.keep, age_ms=retention.age_ms)
 
 
+def _start_message(message: Message) -> pb.StartMessage:
+    id = message.id or secrets.token_hex(8)  # so that a resent start does not deliver it twice
+    return pb.StartMessage(
+        name=message.name, data=msgspec.json.encode(message.data), id=id, is_request=message.is_request
+    )
+
+
 class StartRequests:
     """The start logic of one client, which encodes and sends each plan only once where possible."""
 
@@ -176,6 +184,7 @@ class StartRequests:
         self._plans: dict[int, tuple[Plan, bytes, str]] = {}
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
+        self._version = 0  # of the cluster, once a message has needed it
 
     def encode_plan(self, plan: Plan) -> tuple[bytes, str]:
         """Return the plan's canonical encoding and its hash."""
@@ -201,10 +210,15 @@ class StartRequests:
             moment=start.moment,
             no_cache=start.no_cache,
             retention=retention_message(start.retention),
+            message=start.message and _start_message(start.message),
         )
 
     async def start(self, calls: ClientCalls, start: Start) -> str:
         """Start a run, and return its id. A plan's first start is a unary call, and later ones share a stream."""
+        if start.message is not None and self._version < ASYNC_FLOWS_SINCE:  # an older member would ignore it
+            self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
+            if self._version < ASYNC_FLOWS_SINCE:
+                raise too_old(self._version, ASYNC_FLOWS_SINCE)
         request = self.request(await upload_start(calls, start) if is_oversized(start) else start)
         request.environment = calls.environment
 
@@ -228,11 +242,16 @@ class StartRequests:
             self._stream = StartStream(channel, calls.nursery, calls.seconds)
         return self._stream
 
+    def _bulk_request(self, start: Start) -> pb.StartRequest:
+        if start.message is not None:
+            raise UsageError("`start_many` does not deliver messages", hint="use `start_run`")
+        return self.request(start)
+
     async def start_many(
         self, calls: ClientCalls, starts: Iterable[Start] | AsyncIterable[Start]
     ) -> AsyncGenerator[Started, None]:
         """Start runs in one stream."""
-        feed = StartQueue(starts, self.request)
+        feed = StartQueue(starts, self._bulk_request)
         reading = trio.CancelScope()
         calls.nursery.start_soon(_run_in_scope, reading, feed.read)
         try:

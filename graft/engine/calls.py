@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from graft.engine import steps
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
-from graft.engine.operations import answers
+from graft.engine.operations import answers, interaction
 from graft.engine.records import (
     ARGUMENTS,
     ARTIFACTS,
@@ -123,6 +123,8 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
     activation = None if command.adds is None else decode_activation(command.adds)
     if history.swept < history.first and activation is not None:
         _sweep(s, scope)
+    if activation is not None and activation.epoch == history.epoch:
+        interaction.record_activation(s, s.run_of(scope), activation)
     if activation is None:
         _give_up(s, scope, step, command)
     elif activation.epoch != history.epoch:

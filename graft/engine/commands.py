@@ -120,12 +120,21 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     key: str = ""
 
 
+class FirstSignal(NamedTuple):
+    """A signal or a request for a new run. See `AnswerWait` for the fields."""
+
+    id: str
+    signal: str
+    value: bytes
+    note: str
+
+
 class StartRun(Command):
     """Start a run, or return the existing run with this id.
 
     `reused` holds reused results of root nodes, and `reused_items` those of their items, as JSON tables by `each_key`.
     `excluded` lists root nodes to skip. `decided` holds initial decisions that depend only on the params. For `leader`,
-    see `Run.home`. The `audit` record is appended only if the run is created.
+    see `Run.home`. The `audit` record is appended, and `first_signal` delivered, only if the run is created.
     """
 
     tag = 2
@@ -145,6 +154,7 @@ class StartRun(Command):
     backfill: Annotated[int, Since(11)] = 0  # if set, the limit on its schedule's active backfill runs
     started_by: Annotated[str, Since(11)] = ""
     audit: Annotated[tuple[bytes, int] | None, Since(11)] = None  # see `AppendAudit`: a record, and the capacity
+    first_signal: Annotated[FirstSignal | None, Since(12)] = None
 
 
 class Decided(Command):
@@ -224,6 +234,27 @@ class SucceedAttempts(Command):
     tag = 27
     since_version = 9
     successes: tuple[Success, ...]
+
+
+class ChunkBatch(NamedTuple):
+    """Consecutive chunks of an attempt. `first` counts its earlier ones, and `data` is a JSON list of `size`."""
+
+    run: int
+    scope: int
+    ordinal: int
+    token: int
+    first: int
+    size: int
+    path: str
+    data: bytes
+
+
+class AppendChunks(Command):
+    """Append what attempts have emitted to the streams of their runs. Idempotent."""
+
+    tag = 93
+    since_version = 12
+    batches: tuple[ChunkBatch, ...]
 
 
 class TimersDue(Command):

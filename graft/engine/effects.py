@@ -6,7 +6,7 @@ Effects are hints. After a restart, the driver derives them from the state again
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -70,6 +70,17 @@ class RunRemoved(msgspec.Struct, frozen=True):
     plans: tuple[str, ...]
 
 
+STATE_TOPIC: Final = -1
+STREAM_TOPIC: Final = -2
+
+
+class Announced(msgspec.Struct, frozen=True):
+    """Notice of news for a run's callers. Any other topic than these two is the number of a request; None is all."""
+
+    run: int
+    topics: tuple[int, ...] | None
+
+
 class HistoryEvent(NamedTuple):
     """A status change or other event of a step, or of its scope if `ordinal` is NONE."""
 
@@ -91,7 +102,7 @@ class Happened(msgspec.Struct, frozen=True):
     cost: float = 0.0  # what the entry charged to the run, for metrics; not part of the stored history
 
 
-Effect = StartAttempt | CancelAttempt | Decide | RunEnded | PlansReleased | RunRemoved | Happened
+Effect = StartAttempt | CancelAttempt | Decide | RunEnded | PlansReleased | RunRemoved | Happened | Announced
 
 
 class Applied(msgspec.Struct, frozen=True):

@@ -34,6 +34,7 @@ from graft.engine.commands import (
     AnnounceLeader,
     AnswerWait,
     AppendAudit,
+    AppendChunks,
     AttemptSettled,
     CancelRun,
     ClaimBlobs,
@@ -87,7 +88,7 @@ from graft.engine.commands import (
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
-from graft.engine.operations import answers, pause, removal, reopen, upgrade
+from graft.engine.operations import answers, interaction, pause, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
 from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
@@ -226,6 +227,8 @@ class Engine:
         for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         admission.start(s, run, command, overlap)
+        if (first := command.first_signal) is not None:
+            answers.accept(s, run, AnswerWait(run.no, first.id, NONE, NONE, first.signal, first.value, 0, first.note))
         if command.decided:
             scopes.run_agenda(s)
             self._apply_decisions(run, command.decided)
@@ -665,6 +668,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     Decided: _single_section(Engine._decided),
     AttemptSettled: _single_section(Engine._settle),
     SucceedAttempts: _successes,
+    AppendChunks: _on_state(interaction.append_chunks),
     TimersDue: _due,
     ReportJobs: _report_jobs,
     ForgetJobs: _on_state(jobs.forget),

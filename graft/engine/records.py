@@ -45,6 +45,11 @@ ENTRY: Final = 10  # an entry of a scope's journal, by its index
 TEMPLATE: Final = 11  # the template of calls, by its digest: see `template_key`
 ARGUMENTS: Final = 12  # arguments of a call; under ordinal NONE: the params of the scope's latest restart
 RAISED: Final = 13  # the exception with which a call or an async flow's function failed
+REQUEST: Final = 14  # the name and the id of a request, under the number of its answer: see `slot_key`
+RECEIVER: Final = 15  # the wait that received a request, likewise
+REPLY: Final = 16  # the reply to a request, likewise
+PUBLISHED: Final = 17  # a field of the published state, by the digest of its name: see `series_key`
+CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
 ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
@@ -270,6 +275,9 @@ class Run(Record):
     may_repeat: bool = False  # the old primary may have started it too (`graft.engine.suspects`)
     cleared: int = 0  # `Meta.failovers` when a user last declared that it is not suspect
     cost: float = 0.0  # of the settled attempts of all generations
+    published: int = 0  # the version of its published state (`graft.engine.operations.interaction`)
+    streamed: int = 0  # the offset of the last item of its stream
+    has_requests: bool = False
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -455,6 +463,8 @@ class Step(Record):
     affinity: Binding | None = None  # its rules, as resolved when it was last queued
     key_digest: int = 0  # see `AttemptSettled`
     is_resumed: bool = False  # of an async flow's function: its events show it as running across suspensions
+    chunks: int = 0  # emitted by its latest attempt
+    stream_path: str = ""  # its path, while it has `chunks`
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -796,6 +806,7 @@ run_key: Callable[[int], bytes] = struct.Struct(">Q").pack
 scope_key: Callable[[int, int], bytes] = struct.Struct(">QI").pack
 step_key: Callable[[int, int, int], bytes] = struct.Struct(">QII").pack
 value_key: Callable[[int, int, int, int], bytes] = struct.Struct(">QIIB").pack
+_series_key: Final = struct.Struct(">QIBQB").pack  # no scope has the number UNDO
 
 
 def events_key(run: int, index: int) -> bytes:
@@ -807,9 +818,19 @@ def id_key(run_id: str) -> bytes:
     return blake2b(run_id.encode(), digest_size=16).digest()
 
 
+def slot_key(run: int, number: int, slot: int) -> bytes:
+    """Return the key in `values` of a row that a 64-bit digest identifies."""
+    return value_key(run, number >> 32, number & NONE, slot)
+
+
+def series_key(run: int, slot: int, number: int) -> bytes:
+    """Return the key in `values` of a row that is read by a scan. Those of a slot are adjacent, and sort by number."""
+    return _series_key(run, UNDO, slot, number, slot)
+
+
 def answer_key(run: int, number: int) -> bytes:
     """Return the key of an answer's payload in `values` and of its deduplication marker in `keys`."""
-    return value_key(run, number >> 32, number & NONE, ANSWER)
+    return slot_key(run, number, ANSWER)
 
 
 def template_key(run: int, digest: int) -> bytes:

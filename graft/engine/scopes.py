@@ -67,7 +67,7 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
-from graft.engine.operations import answers
+from graft.engine.operations import answers, interaction
 from graft.engine.records import (
     ITEMS,
     NONE,
@@ -285,6 +285,7 @@ def _call_or_function_finished(s: State, scope: Scope, step: Step) -> bool:
         calls.call_finished(s, scope, step)
         return True
     if is_function(s.node_of(step)):
+        interaction.function_finished(s, s.run_of(scope))
         s.agenda.extend((steps.CANCEL, (call, step.reason or CANCELLED_BY_FLOW)) for call in s.live_children(scope))
         if step.status == "cancelled" and scope.status == "running":
             fail(s, scope, "cancelled", step.reason)

@@ -77,6 +77,7 @@ from graft.engine.graph import (
     needs_decision,
 )
 from graft.engine.lifecycle import ENDING
+from graft.engine.operations.interaction import reset_stream
 from graft.engine.records import (
     ARTIFACTS,
     HOUR_MS,
@@ -384,6 +385,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     s.edit(step)
     step.due = 0
     step.attempt += 1
+    reset_stream(s, step)
     step.token += 1
     s.move(step, "start", f"on {member}" if len(s.members) > 1 and s.meta.rules else "")
     step.member = member

@@ -13,10 +13,13 @@ has the position of the event that caused it.
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
+from graft.errors import UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.records import Block, ErrorRecord, Node
 
@@ -32,6 +35,15 @@ MAX_BATCH: Final = 1000  # new calls in an activation, and entries in a page
 MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends with the one that exceeds it
 MAX_CAUSES: Final = 20  # failed calls in the error of a function
 MAX_TEXT: Final = 200  # characters of a name or a source location
+
+REQUEST_PREFIX: Final = "request:"  # of the signal name and the answer id of a request
+REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
+MAX_REQUEST_ID: Final = 200  # characters
+MAX_PUBLISHED_BYTES: Final = 256 << 10  # of a run's state
+MAX_REPLY_BYTES: Final = 1 << 20  # of the replies to one event, and of those in one activation
+MAX_CHUNK_BYTES: Final = 64 << 10
+MAX_ATTEMPT_CHUNK_BYTES: Final = 16 << 20
+MAX_SENT_DEPTH: Final = 100  # the nesting of a published field, a reply or a chunk
 
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
@@ -63,6 +75,21 @@ def is_irrevocable(node: Node) -> bool:
     return node.effect == "once" or node.action.is_scope
 
 
+def invalid_request_name(name: object) -> UsageError:
+    hint = "use a letter followed by up to 63 letters, digits, `_` or `-`"
+    return UsageError(f"{name!r:.80} is not a valid name for a request", hint=hint)
+
+
+def sending_command(run_id: str, signal: str) -> str:
+    """Return the command that sends what a wait is for: a signal or a request."""
+    verb = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
+    return f"graft {verb} {run_id} {signal.removeprefix(REQUEST_PREFIX)}"
+
+
+def published_size(fields: Mapping[str, bytes | msgspec.Raw]) -> int:
+    return sum(len(name.encode()) + len(value) for name, value in fields.items())
+
+
 class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A call of a task, a flow or a built-in step. Replay recognizes it by `name` and `digest`."""
 
@@ -92,6 +119,14 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     cancelled_at: Number = 0
 
 
+class Reply(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to a request. `value` is JSON: the reply, or the reason why there is none."""
+
+    id: str  # of the request's answer
+    status: Literal["replied", "rejected", "invalid"]
+    value: msgspec.Raw
+
+
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an activation did. It is the `adds` of the outcome, as JSON.
 
@@ -109,6 +144,8 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     waits_at: Text = ""  # source locations
     failed_at: Number = 0  # the position of the event that led to the function's failure, if one did
     restarts: bool = False  # the result holds the params of the next history
+    published: dict[str, msgspec.Raw] = {}  # see `graft.async_flows.outbox`
+    replies: tuple[Reply, ...] = ()
 
 
 class PageEntry(msgspec.Struct, array_like=True):
@@ -124,6 +161,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     error: ErrorRecord | None = None
     reason: str = ""
     is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
+    request_id: str = ""  # of the answer that a wait for a request has received
 
 
 class JournalPage(msgspec.Struct):

@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import dataclasses
 import math
 import os
+import secrets
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Sequence
 from typing import Any
 
-import attrs
 import msgspec
 
+from graft.api.starts import Message
 from graft.app.current_namespace import current_namespace
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
-from graft.plan.python_types import field_values
+from graft.values.json_data import to_json
 from graft_dsl.python.recording import recording
 
 Data = str | os.PathLike[str] | None
@@ -59,44 +58,21 @@ def resolve_location(data: Data, server: Server, namespace: str | None) -> Locat
     return Location(servers=servers, no_tls=no_tls, namespace=namespace, inherited=frozenset(files), **files)
 
 
-def to_json(value: Any, subject: str) -> Any:
-    """Convert a value to JSON data. Raises InvalidParams."""
+def check_timeout(seconds: float | None) -> float | None:
+    if seconds is not None and (not isinstance(seconds, (int, float)) or math.isnan(seconds)):
+        raise TypeError(f"`timeout` must be a number of seconds, not {seconds!r:.80}")
+    return seconds
+
+
+def message_of(name: str, data: Any, id: str | None, *, is_request: bool) -> Message:
+    """Build a signal or a request that is safe to send again. Raises InvalidParams or TypeError."""
+    if not (isinstance(name, str) and isinstance(id, str | None)):
+        raise TypeError(f"the name and the id of a {'request' if is_request else 'signal'} must be strings")
+    if not f"{name}{id}".isprintable():
+        raise UsageError(f"the name {name!r:.80} or its id has a character that is not printable")
+    payload = to_json(data, "the payload")
     try:
-        return _plain(value)
-    except (TypeError, ValueError, RecursionError) as error:
-        hint = "pass numbers, strings, dates, containers, dataclasses or pydantic models"
-        raise InvalidParams(f"{subject} cannot be stored as JSON: {error}", hint=hint) from None
-
-
-def _plain(value: Any) -> Any:
-    if isinstance(value, float) and not math.isfinite(value):
-        raise ValueError(f"{value} is not a finite number")
-    if isinstance(value, (set, frozenset)):  # sorted, so that another process repeats the same params
-        return sorted(map(_plain, value), key=repr)
-    if isinstance(value, (list, tuple)):
-        return [_plain(item) for item in value]
-    if isinstance(value, Mapping):
-        keys = msgspec.to_builtins(dict.fromkeys(value), str_keys=True, enc_hook=_unwrap)
-        if len(keys) < len(value):
-            raise ValueError("two keys are the same string")
-        return dict(zip(keys, map(_plain, value.values()), strict=True))
-    if isinstance(value, timedelta):
-        return value.total_seconds()
-    if dataclasses.is_dataclass(value) or attrs.has(type(value)):
-        return _plain(field_values(value))
-    plain = msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=_unwrap)
-    return plain if plain is value else _plain(plain)
-
-
-def _unwrap(value: Any) -> Any:
-    if isinstance(value, os.PathLike):
-        return os.fspath(value)
-    if isinstance(value, datetime):  # a subclass, such as `pandas.Timestamp`
-        return value.isoformat()
-    if hasattr(type(value), "model_dump"):  # its JSON mode would replace secrets with asterisks
-        return _plain(value.model_dump(by_alias=True, round_trip=True))
-    if type(value).__module__.startswith("pydantic") and "Url" in type(value).__name__:
-        return str(value)
-    if type(value).__module__ == "numpy" and value.shape == () and value.dtype.kind in "biufU":
-        return value.item()
-    raise TypeError(f"it contains a value of type {type(value).__name__}")
+        msgspec.json.encode(payload)
+    except ValueError as error:  # such as a lone surrogate
+        raise InvalidParams(f"the payload cannot be stored as JSON: {error}") from None
+    return Message(name, payload, id or secrets.token_hex(8), is_request)

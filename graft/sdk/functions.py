@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from attrs import evolve
 
-from graft.api.starts import new_run_id
+from graft.api.starts import Message, new_run_id
 from graft.api.validation import validate_run_id
 from graft.app.data_directory import LAST
 from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
@@ -17,7 +17,7 @@ from graft.app.location import Location
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
-from graft.sdk.arguments import Data, Server, check_caller, resolve_location
+from graft.sdk.arguments import Data, Server, check_caller, check_timeout, message_of, resolve_location
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
@@ -33,12 +33,15 @@ Params = Mapping[str, Any] | None
 R = TypeVar("R")
 
 
-class _Options(TypedDict, total=False):
-    id: str | None
+class _Placement(TypedDict, total=False):
     data: Data
     server: Server
     executor: str | None
     namespace: str | None
+
+
+class _Options(_Placement, total=False):
+    id: str | None
 
 
 @overload
@@ -129,6 +132,90 @@ async def astart(
     return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
 
 
+def signal_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str,
+    params: Params = None,
+    signal_id: str | None = None,
+    **options: Unpack[_Placement],
+) -> Run:
+    """Send a signal to the run `id`, and start that run in the same commit if it does not exist.
+
+    Args:
+        flow: As for `start`. An existing run must have the same flow and params.
+        name: The name of the signal.
+        payload: Its data.
+        id: The id of the run.
+        params: Values for the flow's params.
+        signal_id: An idempotency key for the signal.
+        **options: `data`, `server`, `executor` and `namespace`, as for `start`.
+
+    Raises:
+        RunConflict: If the run has finished, or has a different flow or different params.
+    """
+    message = message_of(name, payload, signal_id, is_request=False)
+    return Run(complete(_deliver(BLOCKING, flow, params, id, message, **options)))
+
+
+async def asignal_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str,
+    params: Params = None,
+    signal_id: str | None = None,
+    **options: Unpack[_Placement],
+) -> AsyncRun:
+    """Send a signal like `signal_with_start`, under asyncio or Trio."""
+    message = message_of(name, payload, signal_id, is_request=False)
+    return await _deliver(EVENT_LOOP, flow, params, id, message, **options)
+
+
+def request_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,
+    **options: Unpack[_Placement],
+) -> Any:
+    """Send a request to the run `id` like `Run.request`, and start that run like `signal_with_start`.
+
+    Example::
+
+        count = graft.request_with_start(cart, "add", {"sku": "mug"}, id=f"cart-{user}", request_id=click_id)
+    """
+    message = message_of(name, payload, request_id, is_request=True)
+    return complete(_request(BLOCKING, flow, params, id, message, check_timeout(timeout), options))
+
+
+async def arequest_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    **options: Unpack[_Placement],
+) -> Any:
+    """Send a request like `request_with_start`, under asyncio or Trio."""
+    message = message_of(name, payload, request_id, is_request=True)
+    return await _request(EVENT_LOOP, flow, params, id, message, check_timeout(timeout), options)
+
+
 def get_run(
     id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
 ) -> Run:
@@ -177,7 +264,13 @@ async def _load(
 
 
 async def _prepare(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+    waiter: Waiter,
+    flow: Flow,
+    params: Params,
+    run_id: str | None,
+    location: Location,
+    executor: str | None,
+    message: Message | None = None,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
     """Return the handle of a run, and the function that starts it."""
     check_caller()
@@ -195,7 +288,8 @@ async def _prepare(
             sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
             if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
                 raise sent.error
-            await call(waiter, location, "start", program, sent.params, run_id, uploads, sent.json_forms, is_new)
+            arguments = program, sent.params, run_id, uploads, sent.json_forms, is_new, message
+            await call(waiter, location, "start", *arguments)
 
     return AsyncRun(run_id, location, loaded, waiter), submit
 
@@ -214,6 +308,37 @@ async def _start(
     handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
     await submit()
     return handle
+
+
+async def _deliver(
+    waiter: Waiter,
+    flow: Flow,
+    params: Params,
+    run_id: str,
+    message: Message,
+    *,
+    data: Data = None,
+    server: Server = None,
+    executor: str | None = None,
+    namespace: str | None = None,
+) -> AsyncRun:
+    location = resolve_location(data, server, namespace)
+    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor, message)
+    await submit()
+    return handle
+
+
+async def _request(
+    waiter: Waiter,
+    flow: Flow,
+    params: Params,
+    run_id: str,
+    message: Message,
+    seconds: float | None,
+    options: _Placement,
+) -> Any:
+    handle = await _deliver(waiter, flow, params, run_id, message, **options)
+    return (await handle._call("reply", handle.id, message.id, seconds)).result()
 
 
 async def _run(

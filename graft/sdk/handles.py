@@ -12,16 +12,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from graft.api import operations
+from graft.api.interaction import PublishedState, StreamItem, StreamPage, check_after, to_state
 from graft.app.flows.values import payload_store
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
 from graft.safe_text import plain_text
-from graft.sdk.arguments import to_json
+from graft.sdk.arguments import check_timeout, message_of
 from graft.sdk.calls import call, notify, transfer_directory
 from graft.sdk.messages import Outputs
 from graft.sdk.results import ResultType, import_result_module
 from graft.sdk.waiters import Waiter, complete
 from graft.values import Decoder
+from graft.values.json_data import to_json
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -108,6 +110,47 @@ class AsyncRun:
             "submit", operations.Signal(self.id, name, to_json(data, "`data`"), id or secrets.token_hex(8))
         )
 
+    async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:  # noqa: ASYNC109
+        """Return the published state. See `Run.state`."""
+        after = None if after is None else check_after(after)
+        return to_state(await self._call("state", self.id, after, check_timeout(timeout)))
+
+    async def request(
+        self,
+        name: str,
+        data: Any = None,
+        *,
+        id: str | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+    ) -> Any:
+        """Send a request, and return its reply. See `Run.request`."""
+        message = message_of(name, data, id, is_request=True)
+        request = operations.Request(self.id, message.name, message.data, message.id)
+        return (await self._call("request", request, check_timeout(timeout))).result()
+
+    def stream(self, *, after: int = 0, follow: bool = True) -> AsyncIterator[StreamItem]:
+        """Iterate over the stream with `async for`. See `Run.stream`."""
+        return _Stream(lambda offset: self._call("stream", self.id, offset, follow), check_after(after), follow)
+
+
+class _Stream(AsyncIterator[StreamItem]):
+    """An iterator that fetches a page when its consumer has read the previous one."""
+
+    def __init__(self, fetch: Callable[[int], Awaitable[StreamPage]], after: int, follow: bool) -> None:
+        self._fetch, self._after, self._follow = fetch, after, follow
+        self._items: deque[StreamItem] = deque()
+        self._has_more = True
+
+    async def __anext__(self) -> StreamItem:
+        if not self._items and self._has_more:
+            page = await self._fetch(self._after)
+            self._items += page.items
+            self._after += len(page.items)
+            self._has_more = not page.is_last and (self._follow or self._after < page.end)
+        if not self._items:
+            raise StopAsyncIteration
+        return self._items.popleft()
+
 
 class _Events(AsyncIterator["EventView"]):
     """An iterator that, unlike an async generator, needs no cleanup when its consumer stops early."""
@@ -190,6 +233,44 @@ class Run:
     def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
         complete(self._run.signal(name, data, id=id))
+
+    def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:
+        """Return the fields that the flow has set with `graft.publish`. This runs none of the flow's code.
+
+        Args:
+            after: The `version` of an earlier state. Wait until there is a later one, or the run has finished.
+            timeout: How many seconds to wait for that, before raising TimeoutError.
+        """
+        return complete(self._run.state(after=after, timeout=timeout))
+
+    def request(self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None) -> Any:
+        """Send a request to an async flow, and return its reply as JSON data.
+
+        Args:
+            name: The name in `graft.requests`.
+            data: The payload.
+            id: An idempotency key. A repeated request is not handled again, and gets the same reply.
+            timeout: How many seconds to wait for the reply.
+
+        Raises:
+            RequestRejected: If the flow rejects it.
+            UsageError: If `data` is too large or has the wrong type.
+            RunConflict: If the flow ends or restarts without replying, or `id` belongs to a different request.
+            TimeoutError: If there is no reply in time. The flow may still handle the request.
+        """
+        return complete(self._run.request(name, data, id=id, timeout=timeout))
+
+    def stream(self, *, after: int = 0, follow: bool = True) -> Iterator[StreamItem]:
+        """Yield what the run's steps have sent with `ctx.emit`, in order, until the run finishes.
+
+        Args:
+            after: The `offset` of the last item that the caller already has.
+            follow: If False, stop at the current end of the stream.
+        """
+        items = self._run.stream(after=after, follow=follow)
+        with suppress(StopAsyncIteration):
+            while True:
+                yield complete(anext(items))
 
 
 keep_released_names(__name__)

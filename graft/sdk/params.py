@@ -25,7 +25,6 @@ from graft.plan.python_types import STORED_AS, class_kind, field_values, is_arra
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
 from graft.plan.validators import validated_params
-from graft.sdk.arguments import to_json
 from graft.sdk.messages import Program
 from graft.usercode.by_value.origins import is_importable
 from graft.usercode.losses import find_losses
@@ -35,6 +34,7 @@ from graft.usercode.typed_arguments import classes_in
 from graft.values import CodecError, Encoder
 from graft.values.encoding import has_pandas_scalars
 from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
+from graft.values.json_data import to_json
 from graft.values.params import mark_param
 from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import iter_nodes

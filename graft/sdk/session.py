@@ -17,14 +17,15 @@ import trio
 from attrs import Factory, define, evolve
 
 from graft.api.deployed_flows import deployed_start
+from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
-from graft.api.operations import SAME_PLAN, Approve, Cancel, Operation, Reject, Resume, Retry, Upgrade
+from graft.api.operations import SAME_PLAN, Approve, Cancel, Operation, Reject, Request, Resume, Retry, Signal, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
 from graft.api.spilled_values import reported_params
-from graft.api.starts import Start
+from graft.api.starts import Message, Start
 from graft.app.data_directory import find_step
 from graft.app.flows.bundles import prepare_base
 from graft.app.flows.deployments import check_path_params
@@ -53,6 +54,7 @@ Reply = Callable[[ReplyKind, object], Awaitable[None]]
 FOLLOW_SECONDS: Final = 0.25  # shorter runs print their output at the end, which is cheaper than polling for it
 MAX_PRINTED_LINES: Final = 5000  # per step; a command's result is logged too, and can flood a notebook
 POLL_SECONDS: Final = 0.05
+RESUME_SECONDS: Final = 0.1  # without news, before a wait checks whether its run is interrupted
 MAX_STARTS: Final = 128  # in progress; the others queue
 MAX_FETCHES: Final = 32  # results that are being read, each of which may have a file open
 MAX_RESUMES: Final = 8
@@ -120,7 +122,7 @@ class Session:
     so that they continue under the next owner of the data directory.
     """
 
-    WAITS: Final = frozenset({"result", "events", "pending_approval"})
+    WAITS: Final = frozenset({"result", "events", "pending_approval", "state", "request", "reply", "stream"})
     """The methods that are cancelled when the host stops waiting for them."""
 
     def __init__(self, service: Service, location: Location, runs: dict[str, None], nursery: trio.Nursery) -> None:
@@ -192,6 +194,7 @@ class Session:
         uploads: Path,
         forms: dict[str, Any],
         is_new: bool,
+        message: Message | None = None,
     ) -> None:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
@@ -207,23 +210,30 @@ class Session:
                     with suppress(UnknownRun):
                         existing = await self._service.get(run_id, brief=True)
                 if existing is None:
-                    await self._start_new(reply, program, params, run_id)
+                    await self._start_new(reply, program, params, run_id, message)
                 else:
                     await self._check_is_same(reply, existing, program, params, forms, uploads)
+                    if message is not None:
+                        operation = Request if message.is_request else Signal
+                        await self._service.submit(operation(run_id, message.name, message.data, message.id))
                     await self._resume(run_id)
         finally:
             self._starting[run_id] -= 1
             if not self._starting[run_id]:
                 del self._starting[run_id]
 
-    async def _start_new(self, reply: Reply, program: Program, params: dict[str, Any], run_id: str) -> None:
+    async def _start_new(
+        self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, message: Message | None
+    ) -> None:
         base = await self._prepare_base(reply, program)
         if program.is_deployed:
             for text in await check_path_params(self._service, program.plan, str(base), params):
                 await reply("notice", f"warning: {text}")
         elif not self._location.is_remote:
             await self._warn_about_directories(reply, program)
-        await self._service.start_run(Start(program.plan, params, base, run_id, retention=program.retention))
+        await self._service.start_run(
+            Start(program.plan, params, base, run_id, retention=program.retention, message=message)
+        )
         self._track(run_id)
 
     async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
@@ -331,6 +341,46 @@ class Session:
                 operation = evolve(operation, path=_find_approval(view, operation.path))
         await self._service.submit(operation)
         await self._resume(operation.run_id)
+
+    async def state(self, reply: Reply, run_id: str, after: int | None, seconds: float | None) -> PublishedView:
+        if after is None:
+            return await self._service.published(run_id)
+        poll = partial(self._service.published, run_id, after)
+        view = await self._poll(run_id, poll, lambda view: view.version > after or view.is_finished, seconds)
+        if view is None:
+            raise TimeoutError(f"run {run_id} has published nothing after version {after} in {seconds:g} s")
+        return view
+
+    async def request(self, reply: Reply, request: Request, seconds: float | None) -> ReplyView:
+        with trio.CancelScope(shield=True):  # like any other operation
+            await self._service.submit(request)
+        return await self.reply(reply, request.run_id, request.id, seconds)
+
+    async def reply(self, reply: Reply, run_id: str, id: str, seconds: float | None) -> ReplyView:
+        poll = partial(self._service.reply, run_id, id)
+        view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds)
+        if view is None:
+            problem = f"run {run_id} has not replied in {seconds:g} s"
+            raise TimeoutError(f"{problem}; the request stands, and repeating it with the id {id!r} waits again")
+        return view
+
+    async def stream(self, reply: Reply, run_id: str, after: int, follow: bool) -> StreamPage:
+        """Return the items after an offset. With `follow`, there are none only if the run has finished."""
+        poll = partial(self._service.stream_page, run_id, after)
+        page = await self._poll(run_id, poll, lambda page: bool(page.items) or page.is_last, None) if follow else None
+        return page or await poll(0)
+
+    async def _poll(
+        self, run_id: str, poll: Callable[[float], Awaitable[T]], is_ready: Callable[[T], bool], seconds: float | None
+    ) -> T | None:
+        """Repeat a long poll until its result is ready, or return None after `seconds`. Resume a quiet run."""
+        deadline, wait = trio.current_time() + (math.inf if seconds is None else seconds), RESUME_SECONDS
+        while not is_ready(result := await poll(max(0.0, min(wait, deadline - trio.current_time())))):
+            await self._resume_in_order(run_id)
+            if trio.current_time() >= deadline:
+                return None
+            wait = WAIT_SECONDS
+        return result
 
     async def pending_approval(self, reply: Reply, run_id: str) -> str:
         """Wait until the run requests an approval, and return its path. Raises UsageError unless there is just one."""

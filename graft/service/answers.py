@@ -13,7 +13,9 @@ from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.ids import StepKey
+from graft.plan import Plan
 from graft.plan.actions import WaitAction
+from graft.plan.calls import MAX_REQUEST_ID, REQUEST_NAME, REQUEST_PREFIX, invalid_request_name, is_async
 from graft.plan.tags import escape_input
 from graft.statuses import FINAL
 
@@ -29,6 +31,31 @@ class WaitAnswer(msgspec.Struct, frozen=True):
     value: bytes | None
     signal: str = ""
     id: str = ""
+
+
+def signal_name(plan: Plan, name: str, data: Any, *, is_request: bool) -> str:
+    """Return the name under which the engine delivers a signal or a request. Raises UsageError."""
+    if not is_request:
+        if name.startswith(REQUEST_PREFIX):
+            raise UsageError(f"the name of a signal cannot start with `{REQUEST_PREFIX}`", hint="send a request")
+        check_signal(plan, name, data)
+        return name
+    if not REQUEST_NAME.fullmatch(name):
+        raise invalid_request_name(name)
+    if not any(map(is_async, plan.blocks)):
+        raise UsageError(f"the flow {plan.name} takes no requests", hint="only an async flow can reply; send a signal")
+    return REQUEST_PREFIX + name
+
+
+def request_id(id: str) -> str:
+    """Return the id under which the engine deduplicates a request. Raises UsageError."""
+    if len(id) > MAX_REQUEST_ID or not id.isprintable():
+        raise UsageError(f"the id of a request must have at most {MAX_REQUEST_ID} printable characters")
+    return REQUEST_PREFIX + id
+
+
+def encode_payload(data: Any) -> bytes:
+    return msgspec.json.encode(escape_input(data))
 
 
 class AnswerValidator:
@@ -49,20 +76,20 @@ class AnswerValidator:
         return WaitAnswer(key, None)
 
     def signal(self, run: Run, name: str, data: Any, listener: StepKey | None = None) -> WaitAnswer:
-        """Validate a signal for any step that waits for it. In an async flow, only the `listener` is known."""
-        check_signal(self._values.plan(run.no).plan, name, data)
+        """Validate a signal against the step that waits for it now. `name` is from `signal_name`."""
         if listener is not None:
             check_data(self._paths.node(self._values.scope(*listener[:2]), listener[2]), name, data)
-        return WaitAnswer((run.no, NONE, NONE), msgspec.json.encode(escape_input(data)), name)
+        return WaitAnswer((run.no, NONE, NONE), encode_payload(data), name)
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:
         """Validate a signal for one specific step."""
         step, node = self._values.step(*key), self._paths.node(self._values.scope(key[0], key[1]), key[2])
         if step is None or not step.awaits_answer or not isinstance(node.action, WaitAction) or not node.action.signal:
             raise RunConflict(f"{path} is not waiting for a signal")
+        if node.action.signal.startswith(REQUEST_PREFIX):
+            raise RunConflict(f"{path} is waiting for a request, not for a signal")
         check_data(node, node.action.signal, data)
-        value = msgspec.json.encode(escape_input(data))
-        return WaitAnswer(key, value, id=f"{path} {step.position}")  # deduplicates redeliveries
+        return WaitAnswer(key, encode_payload(data), id=f"{path} {step.position}")  # deduplicates redeliveries
 
     def _find_approval(self, run: Run, path: str) -> tuple[WaitAction, StepKey, str]:
         """Return the action, key and canonical path of an approval step that can still be answered."""

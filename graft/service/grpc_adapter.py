@@ -27,6 +27,7 @@ from graft.api.rpcs import RPCS, Rpc, decode_field, encode_reply
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
+from graft.api.starts import Message as StartMessage
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
 from graft.api.wire import pack, unpack
@@ -178,6 +179,7 @@ class _StartHandlers:
             moment=request.moment,
             no_cache=request.no_cache,
             retention=_retention(request),
+            message=_start_message(request),
         )
         return await service.start_run(start, None if has_validators(start.plan) else request.plan_hash or None)
 
@@ -205,6 +207,13 @@ class _StartHandlers:
         if len(self._plans) > PLAN_CACHE_SIZE:
             self._plans.popitem(last=False)
         return plan
+
+
+def _start_message(request: pb.StartRequest) -> StartMessage | None:
+    if not request.HasField("message"):
+        return None
+    message = request.message
+    return StartMessage(message.name, read_json(message.data or b"null", "the data"), message.id, message.is_request)
 
 
 def _retention(request: pb.StartRequest | pb.DeployRequest | pb.SetSchedulesRequest) -> RunRetention | None:

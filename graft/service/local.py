@@ -26,8 +26,10 @@ from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.state.paths import split_item
+from graft.engine.operations.interaction import request_number
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.grants import are_within
 from graft.security.roles import CALLERS, ROLES
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy
     from graft.api.inspection import LogQuery, LogSlice
+    from graft.api.interaction import ReplyView
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
@@ -177,6 +180,20 @@ class LocalService(StateReader):
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return self._runs.progress(self._stored(run_id))
+
+    async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
+        read = partial(self._runs.interaction.reply, self._stored(run_id), id)
+        await self._wait_for(
+            run_id, request_number(REQUEST_PREFIX + id), lambda: read().status != "pending", wait_seconds
+        )
+        return read()
+
+    async def _wait_until(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
+        with trio.move_on_after(seconds):
+            await self._runs.wait_announced(self._stored(run_id), topic, is_ready)
+
+    async def _catch_up(self) -> None:
+        await self.read_barrier(lease=False)
 
     async def inbox(self) -> Sequence[InboxItem]:
         return visible_inbox(await super().inbox(), self._roles)
@@ -329,6 +346,8 @@ class LocalService(StateReader):
                 await runs.reject(run_id, path, reason, id, by=user, roles=roles)
             case operations.Signal(run_id, name, data, id):
                 await runs.signal(run_id, name, data, id, by=user)
+            case operations.Request(run_id, name, data, id):
+                await runs.request(run_id, name, data, id, by=user)
             case operations.Cancel(run_id, path, reason):
                 await runs.cancel(run_id, path, reason, by=user)
             case operations.Pause(run_id, reason):

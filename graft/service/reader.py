@@ -11,8 +11,11 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from attrs import evolve
 
+from graft.api.interaction import MAX_WAIT_SECONDS, PublishedView, StreamPage
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.spilled_values import load_run, load_step, load_value
+from graft.engine.effects import STATE_TOPIC, STREAM_TOPIC
+from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
 from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
@@ -136,6 +139,42 @@ class StateReader(ABC):
     @abstractmethod
     def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         """Yield the contents of a stored file."""
+
+    async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
+        await self._wait_beyond(run_id, STATE_TOPIC, after, wait_seconds)
+        return self._history.interaction.published(self._stored(run_id))
+
+    async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
+        await self._wait_beyond(run_id, STREAM_TOPIC, after, wait_seconds)
+        return self._history.interaction.stream_page(self._stored(run_id), after)
+
+    async def _wait_beyond(self, run_id: str, topic: int, after: int, seconds: float) -> None:
+        """Wait until the version of a run's state or the end of its stream exceeds `after`, or the run finishes."""
+        stored_id = self._stored(run_id)
+
+        def position() -> tuple[int, bool]:
+            run = self._history.interaction.run(stored_id)
+            return run.published if topic == STATE_TOPIC else run.streamed, run.status in FINAL
+
+        if position()[0] < after:
+            await self._catch_up()
+            if (latest := position()[0]) < after:  # waiting would skip what comes in between
+                noun = "version" if topic == STATE_TOPIC else "offset"
+                hint = "it may be from another run with this id, or from before a restore; read again from 0"
+                raise RunConflict(f"run {run_id} has not reached {noun} {after}, but only {latest}", hint=hint)
+        await self._wait_for(run_id, topic, lambda: position() != (after, False), seconds)
+
+    async def _wait_for(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
+        if seconds > 0 and not is_ready():
+            await self._wait_until(run_id, topic, is_ready, min(seconds, MAX_WAIT_SECONDS))
+
+    @abstractmethod
+    async def _wait_until(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
+        """Wait up to `seconds` for a condition that only news on a topic, or the end of the run, can make true."""
+
+    @abstractmethod
+    async def _catch_up(self) -> None:
+        """Wait until recent writes are visible."""
 
     async def map_items(self, run_id: str, path: str) -> MapView | None:
         return self._history.map_items(self._stored(run_id), path)

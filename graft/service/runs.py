@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import itertools
 import secrets
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
+from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
@@ -17,12 +18,13 @@ from graft.api.bundles import absolute_base
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
-from graft.api.starts import Start, new_run_id
+from graft.api.starts import Message, Start, new_run_id
 from graft.engine.commands import (
     AnswerWait,
     AppendAudit,
     CancelRun,
     ClearRun,
+    FirstSignal,
     ForgetResults,
     PauseRun,
     ResolveStep,
@@ -49,12 +51,12 @@ from graft.engine.steps import RESTART
 from graft.errors import RunConflict, UnknownRun, UsageError, too_old
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
-from graft.plan.calls import is_async, is_function
+from graft.plan.calls import REQUEST_PREFIX, is_async, is_function
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import has_validators, without_validators
-from graft.service.answers import AnswerValidator, WaitAnswer
+from graft.service.answers import AnswerValidator, WaitAnswer, encode_payload, request_id, signal_name
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
@@ -175,8 +177,10 @@ class Runs(RunReader):
         A nonzero `backfill` queues the run until fewer than that many backfill runs of its schedule are active.
         """
         hash = self._plans.hash_of(start.plan) if hash is None else hash
+        message = start.message and evolve(start.message, id=start.message.id or secrets.token_hex(8))
+        first_signal = message and self._first_signal(start.plan, message, by)
         await self._plans.ensure_registered(start.plan, hash, start.retention)
-        command = self._start_command(start, hash)
+        command = replace(self._start_command(start, hash), first_signal=first_signal)
         if self._host.driver.version >= AppendAudit.since_version:
             record = START_RECORDER.get()
             command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
@@ -185,6 +189,9 @@ class Runs(RunReader):
         applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
         if applied.refused == EXISTS:
             self._check_is_duplicate(command, start)
+            if message is not None:
+                deliver = self.request if message.is_request else self.signal
+                await deliver(command.run_id, message.name, message.data, message.id, by=by)
         elif applied.refused is not None:
             hint = (
                 "`graft resources` shows which runs hold the key" if start.plan.root.concurrency is not None else None
@@ -194,6 +201,12 @@ class Runs(RunReader):
             for observer in self._host.observers:
                 observer.run_started(command.run_id)
         return command.run_id
+
+    def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
+        name = signal_name(plan, message.name, message.data, is_request=message.is_request)
+        self._check_size(name, value := encode_payload(message.data))
+        id = request_id(message.id) if message.is_request else message.id
+        return FirstSignal(id, name, value, f"sent {format_attribution(by)}")
 
     def _start_command(self, start: Start, hash: str) -> StartRun:
         host, plan = self._host, start.plan
@@ -269,6 +282,11 @@ class Runs(RunReader):
         """Return whether the run has finished, without reading the store while it is in memory."""
         current = self._host.engine.state.runs.get(run.no)
         return (self._run(run.id) if current is None else current).status in FINAL
+
+    async def wait_announced(self, run_id: str, topic: int, is_ready: Callable[[], bool]) -> None:
+        """Wait for a condition on a run's state, stream or reply. It must hold once the run has finished."""
+        while not is_ready():
+            await self._host.watchers.wait_announced(self.number_of(run_id), topic)
 
     async def wait_end(self, run_id: str) -> None:
         """Wait until the run finishes, even if it needs user input first."""
@@ -446,7 +464,17 @@ class Runs(RunReader):
 
     async def signal(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
-        run = self._run(run_id)
+        await self._send(self._run(run_id), name, data, id, by, is_request=False)
+
+    async def request(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
+        """Send a request, whose reply `interaction.reply` returns. Raises RunConflict if `id` had other data."""
+        run, id = self.interaction.run(run_id), id or secrets.token_hex(8)
+        if not self._has_answer(run, answer_id := request_id(id)):
+            await self._send(run, name, data, answer_id, by, is_request=True)
+        self.interaction.check_is_repeat(run, id, name, encode_payload(data))  # another may have been faster
+
+    async def _send(self, run: Run, name: str, data: Any, id: str, by: str, *, is_request: bool) -> None:
+        name = signal_name(self._values.plan(run.no).plan, name, data, is_request=is_request)
         listener = self._host.engine.state.listeners.peek(run.no, name)
         await self._answer(run, self._answers.signal(run, name, data, listener), id, f"sent {format_attribution(by)}")
 
@@ -467,10 +495,16 @@ class Runs(RunReader):
         """Return whether the run has accepted an answer with this id, whose sender may have lost the response."""
         return bool(id) and self._host.view.get("keys", answer_key(run.no, digest(id.encode()))) is not None
 
+    def _check_size(self, signal: str, value: bytes) -> None:
+        limit, is_request = self._host.max_result_bytes or INLINE_BYTES, signal.startswith(REQUEST_PREFIX)
+        if len(value) > (limit := min(limit, INLINE_BYTES) if is_request else limit):
+            raise UsageError(
+                f"the {'request' if is_request else 'answer'} has {len(value)} bytes; the limit is {limit}"
+            )
+
     async def _answer(self, run: Run, answer: WaitAnswer, id: str, description: str) -> None:
-        host, limit = self._host, self._host.max_result_bytes or INLINE_BYTES
-        if answer.value is not None and len(answer.value) > limit:
-            raise UsageError(f"the answer has {len(answer.value)} bytes; the limit is {limit}")
+        host = self._host
+        self._check_size(answer.signal, answer.value or b"")
         _, scope, ordinal = answer.step
         generation = 0 if answer.signal else run.generation
         command = AnswerWait(

@@ -63,6 +63,7 @@ class Context:
     _scratch: Callable[[], str] = Factory(lambda: cache(mkdtemp))
     traceparent: str = ""
     run_started_ms: int = 0
+    _emit: Callable[[Any], None] = lambda chunk: None
 
     @property
     def scratch(self) -> Path:
@@ -97,6 +98,20 @@ class Context:
             progress: A value to display as the step's progress. If omitted, the previous one remains.
         """
         self._beat("" if progress is None else str(progress))
+
+    def emit(self, chunk: Any) -> None:
+        """Append a chunk to the run's stream, which callers read with `Run.stream`.
+
+        It never blocks, and can be called from any thread. Chunks are recorded in batches, and all of them before the
+        step's outcome. If the step runs again, readers first get a reset.
+
+        Args:
+            chunk: A string, or another value that can be converted to JSON.
+
+        Raises:
+            UsageError: The chunk is not JSON or exceeds 64 KiB, or the attempt has emitted 16 MiB.
+        """
+        self._emit(chunk)
 
     def keep(self, path: str | PathLike[str]) -> KeptFile:
         """Store a file for later steps. This blocks while copying, so async steps should call it in a thread.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -82,6 +82,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     run_started_ms: int = 0  # wall ms
     is_call: bool = False  # an async flow has called it, or the step that it undoes or checks; set only on the member
     trial_base: str | None = None  # the run's new base, if this only tests an upgrade; set only on the member
+    emit: Callable[[Sequence[bytes]], None] | None = None  # receives JSON chunks, on the Trio thread
 
     @property
     def max_inline_bytes(self) -> int:

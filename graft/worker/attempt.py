@@ -21,7 +21,9 @@ from graft.plan.spilled import INLINE_BYTES
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import OutcomeStatus
+from graft.values.json_data import encode_json
 from graft.worker.assignment import Assignment, Outcome, Settle
+from graft.worker.chunks import Emitter
 from graft.worker.failures import (
     DETAIL_CHARS,
     TITLE_CHARS,
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
 
 EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
+NO_STREAM = "`ctx.emit` has no effect on an external executor, in a simulation, or before cluster version 12"
 _DENIED = re.compile("permission|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE)
 
 
@@ -92,6 +95,8 @@ class RunningAttempt:
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self._files: StepFiles | None = None
+        self._emitter: Emitter | None = None
+        self._has_discarded_chunks = False
         is_trial = assignment.is_check and is_function(assignment.node)  # see `graft.engine.driver.trials`
         self._log: StepLog | None = NO_LOG if is_trial else None
         self._seconds_left = math.inf  # while the timeout is paused
@@ -164,6 +169,8 @@ class RunningAttempt:
 
     def close(self) -> None:
         self.python_step = None  # break the reference cycle
+        if self._emitter is not None:
+            self._emitter.close()
         if self.heartbeat is not None:
             self.heartbeat.close()
         if self._files is not None:
@@ -172,6 +179,22 @@ class RunningAttempt:
             self._log = NO_LOG  # an abandoned thread may still write to it
         else:
             self._log.close()
+
+    # Streams
+
+    def open_stream(self) -> Callable[[Any], None]:
+        """Return the function behind `ctx.emit`, which any thread may call."""
+        if self._emitter is None and self.assignment.emit is not None:
+            self._emitter = Emitter(self.resources.chunk_timer, self.assignment.emit)
+        return self._emit
+
+    def _emit(self, chunk: Any) -> None:
+        data = encode_json(chunk, "the chunk")
+        if self._emitter is not None:
+            self._emitter.add(self.redact_result(data))
+        elif not self._has_discarded_chunks:
+            self._has_discarded_chunks = True
+            self.log.note(f"warning: {NO_STREAM}")
 
     # Timeout
 

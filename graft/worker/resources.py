@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from graft.storage.blobs import BlobDirectory
+from graft.worker.chunks import ChunkTimer
 from graft.worker.files.file_systems import FileSystems
 from graft.worker.files.output_locks import OutputLocks
 from graft.worker.hosts.run_directory import RunDirectory
@@ -76,6 +77,7 @@ class WorkerResources:
         self.thread_id, self.trio_token = threading.get_ident(), trio.lowlevel.current_trio_token()
         self.supervisor = supervisor
         self.background = background
+        self.chunk_timer = ChunkTimer(background)
         self.logs = LogStore(settings.log_dir)
         self.blobs = None if settings.file_dir is None else BlobDirectory(settings.file_dir)
         self.output_locks = OutputLocks(settings.file_dir, settings.lock_dir)

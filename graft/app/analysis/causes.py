@@ -17,7 +17,7 @@ from graft.app.analysis.failures import error_title
 from graft.app.analysis.run_tree import RunTree, is_item
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
-from graft.plan.calls import MAX_CAUSES
+from graft.plan.calls import MAX_CAUSES, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
@@ -221,7 +221,7 @@ def _awaiting_response(tree: RunTree, step: StepView) -> Iterator[Cause]:
     """Yield the causes for a step that is waiting for an approval or a signal."""
     run = tree.view.run_id
     if step.reason.startswith(SIGNAL):
-        yield Cause("signal", f"send it with `graft signal {run} {step.reason.removeprefix(SIGNAL)}`")
+        yield Cause("signal", f"send it with `{sending_command(run, step.reason.removeprefix(SIGNAL))}`")
     else:
         target = quote(f"{run}/{step.path}")
         yield Cause("person", f"respond with `graft approve {target}` or `graft reject {target}`")

@@ -21,7 +21,8 @@ from graft.engine.driver.state.bounded_cache import LruCache
 from graft.errors import InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, encode
-from graft.plan.actions import FlowAction, PythonAction
+from graft.plan.actions import FlowAction, PythonAction, WaitAction
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.usercode.by_value.loading import sent_as
@@ -33,6 +34,7 @@ from graft_dsl.compiler import compile_documents
 from graft_dsl.python import expression, secret
 from graft_dsl.python.calls import UNDO_PREFIX, StepSpec, fingerprint
 from graft_dsl.python.documents import write_documents
+from graft_dsl.python.interaction import receive
 from graft_dsl.python.recording import Argument, Recording, recording
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFile, FlowFunction, Task
@@ -197,6 +199,8 @@ def _with_arguments(node: Node, spec: StepSpec) -> Node:
             )
     check, undo = node.check and _exact(node.check, {}), node.undo and _exact(node.undo, spec.trees(UNDO_PREFIX))
     node = evolve(_exact(node, spec.trees()), check=check, undo=undo)
+    if spec.target is receive and isinstance(node.action, WaitAction):
+        return evolve(node, action=evolve(node.action, signal=REQUEST_PREFIX + spec.payload))
     if spec.closure is not None and isinstance(node.action, PythonAction):
         return evolve(node, action=evolve(node.action, role="inline"), cache=None, executor="")  # from `defaults`
     return node

@@ -30,6 +30,7 @@ from graft.cli.render.terminal import Paint, is_terminal, note, out_value, suppo
 from graft.engine.driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
+from graft.plan.calls import REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
@@ -228,7 +229,10 @@ def _response_commands(waiting: Sequence[StepView], run: str, flags: str) -> Ite
         yield f"graft approve {quote(f'{run}/{approval.path}')}{flags}", "approve it, or use `graft reject`"
     signal = next((step.reason.removeprefix(SIGNAL) for step in waiting if step.reason.startswith(SIGNAL)), None)
     if signal is not None:
-        yield f"graft signal {run} {signal}{flags}", "send the signal"
+        yield (
+            sending_command(run, signal) + flags,
+            f"send the {'request' if signal.startswith(REQUEST_PREFIX) else 'signal'}",
+        )
 
 
 def blocking_reason(view: RunView) -> str:

@@ -18,10 +18,12 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import astuple, replace
 
+from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import plan_graph
 from graft.engine.journal import Entry, Journal
+from graft.engine.operations.interaction import request_number
 from graft.engine.records import ARGUMENTS, NONE, RAISED, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
@@ -34,14 +36,17 @@ from graft.plan.calls import (
     MAX_BATCH_BYTES,
     MAX_CALLS,
     MAX_DEPTH,
+    MAX_PUBLISHED_BYTES,
     Activation,
     JournalPage,
     NewCall,
     PageEntry,
+    Reply,
     decode_activation,
     encode_activation,
     is_function,
     is_irrevocable,
+    published_size,
 )
 from graft.plan.placement import with_executor
 from graft.plan.quantities import MAX_DURATION_MS
@@ -100,6 +105,8 @@ class JournalReader:
             if step is not None and result.status == "succeeded":
                 result.value = self._values.out(scope.run, scope.no, entry.ordinal)
                 result.is_irrevocable = is_irrevocable(journal.template(entry.ordinal).plan.root.nodes[0])
+                if step.answer and (request := stored_request(self._view, scope.run, step.answer)):
+                    result.request_id = request[1]
             elif step is not None:
                 result.error = step.error and self._values.paths.resolve_error(scope.run, step.error)
                 result.value = self._exception(step)
@@ -173,8 +180,8 @@ class ActivationLookup(Lookup):
 class Activations:
     """A validator of activations."""
 
-    def __init__(self, values: Values) -> None:
-        self._values = values
+    def __init__(self, values: Values, view: StateView) -> None:
+        self._values, self._view = values, view
 
     def validate(self, scope: Scope, data: bytes) -> bytes:
         """Return an activation in the form that the engine applies. Raises InvalidAddition."""
@@ -191,7 +198,22 @@ class Activations:
             calls = tuple(self._call(scope, journal, new, activation) for new in activation.calls)
         except (ValueError, PlanError) as error:
             raise InvalidAddition(f"the flow's calls cannot be recorded: {error}") from None
-        return encode_activation(replace(activation, templates=templates, calls=calls))
+        if activation.published:
+            self._check_published_size(scope, activation)
+        replies = tuple(reply for reply in activation.replies if self._awaits(scope, reply))
+        return encode_activation(replace(activation, templates=templates, calls=calls, replies=replies))
+
+    def _check_published_size(self, scope: Scope, activation: Activation) -> None:
+        """Include the fields of sub-flows and earlier histories, which the coroutine does not know."""
+        size = published_size({**published_fields(self._view, scope.run), **activation.published})
+        if size > MAX_PUBLISHED_BYTES:
+            raise InvalidAddition(f"the published state would have {size} bytes; the limit is {MAX_PUBLISHED_BYTES}")
+
+    def _awaits(self, scope: Scope, reply: Reply) -> bool:
+        """Return whether a request of this scope has no reply yet. The first one stands, even after a retry."""
+        number = request_number(reply.id)
+        receiver = receiver_of(self._view, scope.run, number)
+        return receiver is not None and receiver[0] == scope.no and stored_reply(self._view, scope.run, number) is None
 
     def _call(self, scope: Scope, journal: Journal, new: NewCall, activation: Activation) -> NewCall:
         call = new.call

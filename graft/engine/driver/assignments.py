@@ -140,7 +140,7 @@ class Assigner:
         self.needed_keys = NeededKeys(engine, values)
         self._caching_plans = LruCache[str, bool](CACHED_PLANS)
         self._undo_inputs = UndoInputs(view, values)
-        self._activations = Activations(values)
+        self._activations = Activations(values, view)
         self._last: tuple[int, Assignment | None] = (0, None)  # with the log index it was built at
 
     def assignment(self, effect: StartAttempt, page: int | None = None) -> Assignment:

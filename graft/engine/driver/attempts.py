@@ -15,16 +15,25 @@ An external job is never stopped because this member loses it. It is detached, a
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from attrs import define, evolve
 from msgspec.structs import replace
 
 from graft.engine import CancelAttempt, Engine, StartAttempt
-from graft.engine.commands import OUTCOMES_SINCE, AttemptSettled, Command, SucceedAttempts, Success, as_settled
+from graft.engine.commands import (
+    OUTCOMES_SINCE,
+    AppendChunks,
+    AttemptSettled,
+    Command,
+    SucceedAttempts,
+    Success,
+    as_settled,
+)
 from graft.engine.driver.activations import requested_page
 from graft.engine.driver.assignments import Assigner
+from graft.engine.driver.chunks import ChunkQueue
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.orders import DetachJob, Order, RunAttempt, StopAttempt, SubmitCommand
@@ -105,6 +114,8 @@ class Attempts:
         self.unrecorded_bytes = 0  # their total
         self._waiting: deque[_PendingOutcome] = deque()  # not submitted yet
         self._waiting_bytes = 0
+        self._chunks = ChunkQueue()
+        self._behind_chunks: dict[tuple[StepKey, int], _PendingOutcome] = {}  # until those are applied
         self._held: list[StartAttempt] = []  # waiting for a lease
         self._paging: list[tuple[StartAttempt, int]] = []  # activations that need more of their journal
         self.jobs: dict[StepKey, JobAttempt] = {}
@@ -189,13 +200,20 @@ class Attempts:
         elif isinstance(command, SucceedAttempts) and self._settling:
             for success in command.successes:
                 self._forget((success.key, success.token))
+        elif isinstance(command, AppendChunks):
+            self._chunks.applied(command)
+            for attempt in [attempt for attempt in self._behind_chunks if not self._chunks.is_pending(attempt)]:
+                self._enqueue(attempt, self._behind_chunks.pop(attempt))
 
     def _forget(self, attempt: tuple[StepKey, int]) -> None:
         self.unrecorded_bytes -= self._settling.pop(attempt, 0)
+        self._chunks.forget(attempt)
+        self._behind_chunks.pop(attempt, None)
 
     def reconcile(self) -> list[Order]:
         """Start and stop attempts to match the state's assignments to this incarnation."""
         self._held.clear()
+        self._chunks.resend()
         effects = [effect for effect in self._engine.outstanding() if isinstance(effect, (StartAttempt, CancelAttempt))]
         assigned = {(e.key, e.token) for e in effects if e.member == self._member and e.incarnation == self.incarnation}
         for attempt in self._settling.keys() - assigned:  # already recorded
@@ -230,6 +248,11 @@ class Attempts:
         return orders
 
     # Worker events
+
+    def emitted(self, assignment: Assignment, chunks: Sequence[bytes]) -> None:
+        """Queue the chunks of a running attempt. Call `submit` afterwards."""
+        if (assignment.key, assignment.token) in self._running and self.is_serving:
+            self._chunks.add(assignment, chunks)
 
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
@@ -273,8 +296,14 @@ class Attempts:
             if is_plain
             else self._settle_command(assignment, outcome, status, cost)
         )
-        self._waiting.append(_PendingOutcome(size, result))
-        self._waiting_bytes += size
+        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
+
+    def _enqueue(self, attempt: tuple[StepKey, int], outcome: _PendingOutcome) -> None:
+        if self._chunks.is_pending(attempt):
+            self._behind_chunks[attempt] = outcome
+        else:
+            self._waiting.append(outcome)
+            self._waiting_bytes += outcome.size
 
     def _with_needed_keys(self, assignment: Assignment, outcome: Outcome, version: int) -> Outcome:
         """Complete the dependencies of a result to cache. An older cluster cannot store those, so it is not cached."""
@@ -310,6 +339,8 @@ class Attempts:
 
     def submit(self, *, everything: bool = False) -> list[Order]:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
+        if batches := self._chunks.next_batches():
+            return [SubmitCommand(AppendChunks(batches, **self._time.stamp())), *self.submit(everything=everything)]
         if self._paging:
             paging, self._paging = self._paging, []
             starts = [order for request in paging if (order := self.start(*request)) is not None]

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, RunEnded, RunRemoved, StartAttempt
 from graft.engine.commands import (
     CLUSTER_VERSION,
+    AppendChunks,
     Command,
     ConfirmStopped,
     RegisterMember,
@@ -45,7 +46,7 @@ from graft.engine.driver.orders import (
     StopAttempt,
     SubmitCommand,
 )
-from graft.engine.effects import PlansReleased
+from graft.engine.effects import Announced, PlansReleased
 from graft.engine.records import ANY_EXECUTOR
 from graft.errors import Rejected, RunConflict, too_old
 from graft.ids import StepKey
@@ -71,6 +72,7 @@ class Watchers:
     def __init__(self) -> None:
         self._changed: dict[int, trio.Event] = {}  # by run
         self._ended: dict[int, trio.Event] = {}
+        self._topics: dict[int, dict[int, trio.Event]] = {}  # by run and topic
 
     async def wait_changed(self, run: int) -> None:
         """Wait until a run has new events."""
@@ -79,16 +81,30 @@ class Watchers:
     async def wait_finished(self, run: int) -> None:
         await self._ended.setdefault(run, trio.Event()).wait()
 
+    async def wait_announced(self, run: int, topic: int) -> None:
+        """Wait until there may be news on a topic of a live run (see `Announced`), or the run finishes."""
+        await self._topics.setdefault(run, {}).setdefault(topic, trio.Event()).wait()
+
+    def announced(self, run: int, topics: Sequence[int] | None) -> None:
+        if waiting := self._topics.get(run):
+            for topic in list(waiting) if topics is None else topics:
+                _set(waiting, topic)
+            if not waiting:
+                del self._topics[run]
+
     def changed(self, run: int) -> None:
         _set(self._changed, run)
 
     def ended(self, run: int) -> None:
         _set(self._ended, run)
+        self.announced(run, None)
 
     def wake_all(self) -> None:
         for waiting in (self._changed, self._ended):
             for run in list(waiting):
                 _set(waiting, run)
+        for run in list(self._topics):
+            self.announced(run, None)
 
 
 def _set(waiting: dict[int, trio.Event], run: int) -> None:
@@ -435,13 +451,13 @@ class Host:
         self._wake_leader()
 
     def _affected_members(self, batch: list[Applied]) -> list[str]:
-        """Return the members that must start or stop an attempt, or all if a run finished: any may have its client."""
+        """Return the members that must start or stop an attempt, or all if a run has news for its clients."""
         members: set[str] = set()
         for applied in batch:
             for effect in applied.effects:
                 if isinstance(effect, (StartAttempt, CancelAttempt)):
                     members.add(effect.member)
-                elif isinstance(effect, RunEnded):
+                elif isinstance(effect, (RunEnded, Announced)):
                     return [member.id for member in self.driver.configuration.members]
         return sorted(members)
 
@@ -461,8 +477,19 @@ class Host:
 
     def _run_attempt(self, order: RunAttempt) -> None:
         assert self._worker is not None, "no worker is attached"
-        if order.assignment not in self._overflow:  # a snapshot repeats orders, even for spilled results
-            self._worker.start(order.assignment, self._settled)
+        assignment = order.assignment
+        if (
+            assignment.node.kind == "python"
+            and not assignment.job
+            and self.driver.version >= AppendChunks.since_version
+        ):
+            assignment = replace(assignment, emit=partial(self._emitted, assignment))
+        if assignment not in self._overflow:  # a snapshot repeats orders, even for spilled results
+            self._worker.start(assignment, self._settled)
+
+    def _emitted(self, assignment: Assignment, chunks: Sequence[bytes]) -> None:
+        self.attempts.emitted(assignment, chunks)
+        self.driver.before_next_poll(self._submit_outcomes)
 
     def _settled(self, assignment: Assignment, outcome: Outcome) -> None:
         if self._waiting_bytes < self.max_waiting_bytes or not self._overflow.put(assignment, outcome):
@@ -534,6 +561,9 @@ class Host:
         for observer in self.observers:
             observer.run_changed(order)
 
+    def _announce(self, order: Announced) -> None:
+        self.watchers.announced(order.run, order.topics)
+
     def _report_finished(self, order: RunEnded) -> None:
         self.watchers.ended(order.run)
         for observer in self.observers:
@@ -575,6 +605,7 @@ _ORDER_HANDLERS: Final[dict[type, Callable[[Host, Any], None]]] = {
     ProposeCommand: Host._propose,
     ReportReplaced: Host._report_replaced,
     Happened: Host._report_events,
+    Announced: Host._announce,
     RunEnded: Host._report_finished,
     PlansReleased: Host._report_released,
     RunRemoved: Host._report_removed,

@@ -9,7 +9,7 @@ import msgspec
 
 from graft.engine import Happened, RunEnded, RunRemoved
 from graft.engine.commands import Command
-from graft.engine.effects import PlansReleased
+from graft.engine.effects import Announced, PlansReleased
 from graft.ids import StepKey
 from graft.worker.assignment import Assignment
 
@@ -63,6 +63,7 @@ Order = (
     | ProposeCommand
     | ReportReplaced
     | Happened
+    | Announced
     | RunEnded
     | PlansReleased
     | RunRemoved

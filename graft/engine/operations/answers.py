@@ -25,11 +25,13 @@ from typing import Final
 
 from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
+from graft.engine.operations import interaction
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.quantities import render_duration
 from graft.statuses import APPROVAL, NO_ANSWER, SIGNAL
 
@@ -248,6 +250,8 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
             s.record_event(run.no, command.scope, command.ordinal, "answered", answer.why, 0)
     s.write_value(run.no, number >> 32, number & NONE, ANSWER, payload)
     s.claim_id(answer_key(run.no, number), run.generation)
+    if to.startswith(REQUEST_PREFIX):
+        interaction.record_request(s, run, to, command.id)
     if step is not None:
         _deliver(s, step, answer)
     return None
@@ -285,3 +289,5 @@ def _deliver(s: State, step: Step, answer: BufferedAnswer) -> None:
         return
     steps.finish(s, step, "succeeded", answer.why)
     step.answer, step.out = answer.number, answer.digest
+    if answer.to.startswith(REQUEST_PREFIX):
+        interaction.record_receiver(s, step)

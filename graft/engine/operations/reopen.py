@@ -10,7 +10,7 @@ from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
 from graft.engine.journal import Entry
-from graft.engine.operations import answers
+from graft.engine.operations import answers, interaction
 from graft.engine.operations.pause import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
@@ -271,6 +271,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     is_undone = is_undone or step.ordinal in rerun.undone.get(step.scope, ())
     s.edit(step)
     items.count_plain(s, s.scope_of(step), step, -1)
+    interaction.reset_stream(s, step)
     child = s.scopes.get((step.run, step.child))
     retained = (
         [] if child is None else [reset_step(s, inner, rerun, is_undone=is_undone) for inner in rerun.steps_in(child)]

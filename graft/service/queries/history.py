@@ -56,6 +56,7 @@ from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredI
 from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
 from graft.service.queries.inputs import evaluate_inputs
+from graft.service.queries.interaction import InteractionReader
 from graft.service.queries.run_index import CandidatePage
 from graft.service.queries.run_views import (
     MAX_HOOKS,
@@ -101,6 +102,7 @@ class RunReader:
 
     def __init__(self, view: StateView, values: Values, paths: Paths, waits: WaitInspector | None = None) -> None:
         self._view, self._values, self._paths, self._waits = view, values, paths, waits
+        self.interaction = InteractionReader(view, values)
         self.blobs: BlobStore | None = None
         self.address_of: WebhookUrl | None = None  # builds a step's webhook URL
         self.candidates: CandidateSource | None = None  # narrows searches

@@ -19,10 +19,11 @@ from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.result_use import expected_result
 from graft.plan.types import render_type
 from graft.service.queries.run_views import step_reason
-from graft.statuses import FINAL, INTERNAL, MANUAL, PAUSES, STORE_FULL
+from graft.statuses import FINAL, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -96,6 +97,8 @@ def waiting_steps(
                     {field.name: render_type(field.type) for field in wait.fields},
                     wait.by,
                 )
+            elif step.reason.startswith(SIGNAL + REQUEST_PREFIX):
+                continue  # it has no webhook, and a caller repeats a request that was lost
             elif isinstance(wait, WaitAction) and (address_of is not None or is_suspect_in(meta, run)):
                 path, until = paths.path(*key), step.wake + offset if step.wake else None
                 lost = wait.signal if is_suspect_in(meta, run) else ""

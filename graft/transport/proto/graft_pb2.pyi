@@ -58,6 +58,10 @@ from graft.transport.proto.records_pb2 import CachedView as CachedView
 from graft.transport.proto.records_pb2 import AuditPage as AuditPage
 from graft.transport.proto.records_pb2 import QuotaView as QuotaView
 from graft.transport.proto.records_pb2 import CallView as CallView
+from graft.transport.proto.records_pb2 import PublishedView as PublishedView
+from graft.transport.proto.records_pb2 import ReplyView as ReplyView
+from graft.transport.proto.records_pb2 import StreamItem as StreamItem
+from graft.transport.proto.records_pb2 import StreamPage as StreamPage
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -288,7 +292,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "environment")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "environment")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -307,6 +311,7 @@ class StartRequest(_message.Message):
     MOMENT_FIELD_NUMBER: _ClassVar[int]
     NO_CACHE_FIELD_NUMBER: _ClassVar[int]
     RETENTION_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
@@ -319,8 +324,21 @@ class StartRequest(_message.Message):
     moment: int
     no_cache: bool
     retention: Retention
+    message: StartMessage
     environment: bytes
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+
+class StartMessage(_message.Message):
+    __slots__ = ("name", "data", "id", "is_request")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    IS_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    data: bytes
+    id: str
+    is_request: bool
+    def __init__(self, name: _Optional[str] = ..., data: _Optional[bytes] = ..., id: _Optional[str] = ..., is_request: bool = ...) -> None: ...
 
 class Retention(_message.Message):
     __slots__ = ("keep", "age_ms")
@@ -559,6 +577,30 @@ class StepRequest(_message.Message):
     read: Read
     references: bool
     def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., references: bool = ...) -> None: ...
+
+class PollRequest(_message.Message):
+    __slots__ = ("run_id", "after", "wait_seconds", "read")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    WAIT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    after: int
+    wait_seconds: float
+    read: Read
+    def __init__(self, run_id: _Optional[str] = ..., after: _Optional[int] = ..., wait_seconds: _Optional[float] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class ReplyRequest(_message.Message):
+    __slots__ = ("run_id", "id", "wait_seconds", "read")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    WAIT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    id: str
+    wait_seconds: float
+    read: Read
+    def __init__(self, run_id: _Optional[str] = ..., id: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class ProgressRequest(_message.Message):
     __slots__ = ("run_id",)

@@ -994,3 +994,45 @@ class CallView(_message.Message):
     arguments: str
     is_cleanup: bool
     def __init__(self, template: _Optional[int] = ..., line: _Optional[str] = ..., nurseries: _Optional[_Iterable[str]] = ..., after: _Optional[_Iterable[str]] = ..., arguments: _Optional[str] = ..., is_cleanup: bool = ...) -> None: ...
+
+class PublishedView(_message.Message):
+    __slots__ = ("fields", "version", "is_finished")
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    fields: bytes
+    version: int
+    is_finished: bool
+    def __init__(self, fields: _Optional[bytes] = ..., version: _Optional[int] = ..., is_finished: bool = ...) -> None: ...
+
+class ReplyView(_message.Message):
+    __slots__ = ("status", "value")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    status: str
+    value: bytes
+    def __init__(self, status: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class StreamItem(_message.Message):
+    __slots__ = ("offset", "kind", "step", "attempt", "data")
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    offset: int
+    kind: str
+    step: str
+    attempt: int
+    data: bytes
+    def __init__(self, offset: _Optional[int] = ..., kind: _Optional[str] = ..., step: _Optional[str] = ..., attempt: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class StreamPage(_message.Message):
+    __slots__ = ("items", "end", "is_last")
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[StreamItem]
+    end: int
+    is_last: bool
+    def __init__(self, items: _Optional[_Iterable[_Union[StreamItem, _Mapping]]] = ..., end: _Optional[int] = ..., is_last: bool = ...) -> None: ...

@@ -7,7 +7,7 @@ import math
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -180,7 +180,12 @@ class HostLoop:
         number = start.number
         node, programs = self._nodes[start.node_id]
         assignment = wire.read_start(
-            start, node, programs, partial(self._look_up, number), partial(self._waiting, number)
+            start,
+            node,
+            programs,
+            partial(self._look_up, number),
+            partial(self._waiting, number),
+            partial(self._emitted, number),
         )
         self._attempts[number] = (assignment.key, assignment.token)
         self._worker.start(assignment, partial(self._settled, number), partial(self._progressed, number))
@@ -194,6 +199,9 @@ class HostLoop:
     def _waiting(self, number: int, is_waiting: bool) -> None:
         self._send(wire.Waiting(number, is_waiting))
         self._push()  # the step may block the loop next
+
+    def _emitted(self, number: int, chunks: Sequence[bytes]) -> None:
+        self._send(wire.Chunks(number, list(chunks)))
 
     def _limit_slots(self) -> None:
         """Apply backpressure while results are unsent, since the member cannot count those."""

@@ -70,6 +70,7 @@ class HostedAttempt:
         self.overdue_at = float("inf")  # the timeout deadline (Trio time)
         self.give_up_at = float("inf")  # when a healthy host would have settled it (Trio time)
         self.progress: ProgressNote | None = None
+        self.emitted_bytes = 0
         self.heartbeat_at = 0.0  # the start or last heartbeat (Trio time)
         self.is_waiting = False  # timeouts are paused while its files are prepared
         self.missed_heartbeat = False  # it missed a heartbeat in an unresponsive host
@@ -337,6 +338,9 @@ class HostProcess:
                 attempt = self._attempt(number)
                 attempt.progress = ProgressNote(text, wall_ms)
                 self.on_progress(attempt, attempt.progress)
+            case wire.Chunks(number, chunks) if emit := (attempt := self._attempt(number)).assignment.emit:
+                attempt.emitted_bytes = wire.check_chunks(chunks, attempt.emitted_bytes)
+                emit(chunks)
             case wire.Waiting(number, is_waiting) if (attempt := self._attempt(number)).is_waiting != is_waiting:
                 attempt.is_waiting = is_waiting
                 self.on_waiting(attempt, is_waiting)

@@ -12,7 +12,7 @@ reassign the attempt.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Generic, TypeVar
@@ -29,13 +29,14 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.added_nodes import MAX_ADDED_BYTES
 from graft.plan.artifacts import HASH, describes_stored_files
-from graft.plan.calls import needs_coroutine
+from graft.plan.calls import MAX_ATTEMPT_CHUNK_BYTES, MAX_CHUNK_BYTES, needs_coroutine
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.statuses import SUSPENDED
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Outcome
+from graft.worker.chunks import counted_size
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT
 from graft.worker.processes.supervisor import take_frames, to_frame
@@ -113,6 +114,7 @@ class Start(Message, frozen=True):
     may_hint: bool = False
     flow_caches_functions: bool = False
     run_started_ms: int = 0
+    may_emit: bool = False
 
 
 class Cancel(Message, frozen=True):
@@ -167,6 +169,11 @@ class Heartbeat(Message, frozen=True):
     wall_ms: Annotated[int, Meta(ge=0, lt=MAX_MILLISECONDS)]
 
 
+class Chunks(Message, frozen=True):
+    number: int
+    chunks: Annotated[list[bytes], Meta(min_length=1)]  # JSON
+
+
 class CacheRequest(Message, frozen=True):
     number: int
     key: KeyParts
@@ -178,7 +185,7 @@ class Waiting(Message, frozen=True):
 
 
 MemberMessage = Hello | DefineNode | ForgetNode | Start | Cancel | Ping | Lease | Limit | Stop | CacheResponse
-HostMessage = Ready | Accepted | Late | Settled | Pong | Heartbeat | CacheRequest | Waiting
+HostMessage = Ready | Accepted | Late | Settled | Pong | Heartbeat | Chunks | CacheRequest | Waiting
 T = TypeVar("T")
 
 
@@ -234,7 +241,9 @@ def make_start(number: int, node_id: int, names: tuple[str, ...], assignment: As
             missing[name] = MissingValue(error.message, error.hint)
     fields = {name: getattr(assignment, name) for name in _COPIED_FIELDS}
     fields["secrets"] = dict(assignment.secrets)
-    return Start(number, node_id, deadline, msgspec.json.encode(values), missing, **fields)
+    return Start(
+        number, node_id, deadline, msgspec.json.encode(values), missing, may_emit=bool(assignment.emit), **fields
+    )
 
 
 def read_start(
@@ -243,6 +252,7 @@ def read_start(
     programs: ProgramCache,
     recall: CacheLookup | None = None,
     on_waiting: Callable[[bool], None] | None = None,
+    emit: Callable[[Sequence[bytes]], None] | None = None,
 ) -> Assignment:
     values, missing = decode_stored(start.values), start.missing
 
@@ -254,6 +264,7 @@ def read_start(
 
     fields = {name: getattr(start, name) for name in _COPIED_FIELDS}
     fields["state"] = tuple(attrs.evolve(field, type=frozen_value(field.type)) for field in start.state)
+    fields["emit"] = emit if start.may_emit else None
     return Assignment(node=node, lookup=lookup, programs=programs, recall=recall, on_waiting=on_waiting, **fields)
 
 
@@ -315,6 +326,15 @@ def _check_success(outcome: Outcome, assignment: Assignment) -> None:
         if not (assignment.node.expands or needs_coroutine(assignment.node)):
             raise ProtocolError("nodes that the step may not add")
         _parse_json(outcome.adds, MAX_ADDED_BYTES)
+
+
+def check_chunks(chunks: Sequence[bytes], earlier_bytes: int) -> int:
+    """Return the size of all that an attempt has emitted, including `chunks`. Raises ProtocolError."""
+    if (size := earlier_bytes + counted_size(chunks)) > MAX_ATTEMPT_CHUNK_BYTES:
+        raise ProtocolError("too many chunks")
+    for chunk in chunks:
+        _parse_json(chunk, MAX_CHUNK_BYTES)
+    return size
 
 
 def check_cache_key(key: KeyParts) -> None:

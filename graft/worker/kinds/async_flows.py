@@ -160,6 +160,9 @@ class FlowHost:
     def secret_param(self, value: Any) -> str | None:
         return self._secret_params.get(value) if type(value) is str else None
 
+    def has_secret(self, data: bytes) -> bool:
+        return self._attempt.redact_result(data) != data
+
     def encode(self, value: Any, allows_pickle: bool) -> Any:
         return exact_value(value, partial(make_encoder, self._attempt, pickle=allows_pickle))
 

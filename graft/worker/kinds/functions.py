@@ -415,4 +415,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         assignment.workspace.make_scratch,
         assignment.traceparent,
         run_started_ms=assignment.run_started_ms,
+        emit=attempt.open_stream(),
     )

@@ -12,7 +12,7 @@ from graft.api.validation import validate_values
 from graft.errors import Denied, InvalidParams, UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import WaitAction
-from graft.plan.calls import is_async
+from graft.plan.calls import REQUEST_PREFIX, is_async
 from graft.plan.types import problems, render_type
 
 MAX_QUESTION: Final = 4000  # characters
@@ -96,7 +96,8 @@ def check_data(node: Node, signal: str, value: Any) -> None:
     """Raise UsageError if `value` does not match the node's `returns`."""
     if node.returns is not None and (errors := problems(node.returns, value)):
         hint = f"{node.name} expects {render_type(node.returns)}"
-        raise UsageError(f"invalid data for signal {signal}: {errors[0]}", hint=hint)
+        noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
+        raise UsageError(f"invalid data for {noun} {signal.removeprefix(REQUEST_PREFIX)}: {errors[0]}", hint=hint)
 
 
 def _waits(plan: Plan) -> Iterator[tuple[Node, str]]:

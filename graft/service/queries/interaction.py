@@ -1,0 +1,95 @@
+"""Reads of a run's published state, replies and stream. They run no user code."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from graft.api.interaction import PublishedView, ReplyView, StreamItem, StreamPage
+from graft.engine.driver.state.interaction import (
+    published_fields,
+    receiver_of,
+    stored_reply,
+    stored_request,
+    stream_rows,
+)
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.operations.interaction import request_number
+from graft.engine.records import Run, canonical_json
+from graft.errors import RunConflict, UnknownRun
+from graft.plan.calls import REQUEST_PREFIX
+from graft.statuses import FINAL
+
+MAX_PAGE_ITEMS: Final = 1000
+MAX_PAGE_BYTES: Final = 1 << 20  # may be exceeded by one row
+
+
+class InteractionReader:
+    """A reader that takes stored run ids. Its methods raise UnknownRun."""
+
+    def __init__(self, view: StateView, values: Values) -> None:
+        self._view, self._values = view, values
+
+    def run(self, run_id: str) -> Run:
+        """Return the record of a run, which for a live one is the engine's own."""
+        if (no := self._view.run_no(run_id)) is None:
+            raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
+        return self._values.run(no)
+
+    def published(self, run_id: str) -> PublishedView:
+        run = self.run(run_id)
+        fields = {name: msgspec.json.decode(value) for name, value in published_fields(self._view, run.no).items()}
+        return PublishedView(fields, run.published, run.status in FINAL)
+
+    def stream_page(self, run_id: str, after: int) -> StreamPage:
+        run, items, size = self.run(run_id), list[StreamItem](), 0
+        for row in stream_rows(self._view, run.no, after) if run.streamed > after else ():
+            chunks = [None] if row.data is None else msgspec.json.decode(row.data)
+            kind, first = "reset" if row.data is None else "chunk", row.end - len(chunks) + 1
+            offsets = range(max(first, after + 1), row.end + 1)[: MAX_PAGE_ITEMS - len(items)]
+            items += (StreamItem(offset, kind, row.path, row.attempt, chunks[offset - first]) for offset in offsets)
+            size += len(row.data or b"")
+            if len(items) == MAX_PAGE_ITEMS or size >= MAX_PAGE_BYTES or row.end >= run.streamed:
+                break
+        return StreamPage(tuple(items), run.streamed, run.status in FINAL and after + len(items) >= run.streamed)
+
+    def reply(self, run_id: str, id: str) -> ReplyView:
+        """Return the outcome of a request so far. Raises RunConflict if the run has not accepted it."""
+        run, number = self.run(run_id), request_number(REQUEST_PREFIX + id)
+        if (reply := stored_reply(self._view, run.no, number)) is not None:
+            return ReplyView(reply[0], msgspec.json.decode(reply[1]))
+        if stored_request(self._view, run.no, number) is None:
+            raise RunConflict(f"run {run_id} has no request with the id {id[:80]}")
+        if run.status in FINAL:
+            return ReplyView("unanswered", f"run {run_id} ended without replying to the request {id}: {run.status}")
+        if self._has_live_receiver(run, number) or any(answer.number == number for answer in run.buffered_answers):
+            return ReplyView("pending")
+        problem = f"run {run_id} received the request {id}, but its flow ended or restarted without replying"
+        return ReplyView("unanswered", problem)
+
+    def _has_live_receiver(self, run: Run, number: int) -> bool:
+        """Return whether a request is in the current history of an async flow that has not finished."""
+        receiver = receiver_of(self._view, run.no, number)
+        wait = None if receiver is None else self._values.step(run.no, *receiver)
+        if wait is None or wait.answer != number or wait.earlier:
+            return False
+        scope = self._values.scope(run.no, wait.scope)
+        if scope.history is None or scope.status == "ended" or wait.ordinal < scope.history.first:
+            return False
+        function = self._values.step(run.no, scope.no, self._values.graph(scope).body[-1])
+        return function is None or function.status not in FINAL  # a retry creates it after its validators
+
+    def check_is_repeat(self, run: Run, id: str, name: str, value: bytes) -> None:
+        """Raise RunConflict unless the request that a run has accepted under an id has this name and JSON."""
+        number = request_number(REQUEST_PREFIX + id)
+        earlier = self._view.answer(run.no, number) or b"null"
+        is_same = earlier == value or _canonical(earlier) == _canonical(value)
+        if not is_same or stored_request(self._view, run.no, number) != (REQUEST_PREFIX + name, REQUEST_PREFIX + id):
+            problem = f"run {run.id} already has a different request with the id {id}"
+            raise RunConflict(problem, hint="use a new id for each request")
+
+
+def _canonical(data: bytes) -> bytes:
+    return canonical_json(msgspec.json.decode(data))
