@@ -5,6 +5,7 @@ Its files are bundled even for a local data directory, so that editing them does
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -15,8 +16,9 @@ from attrs import evolve
 from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
 from graft.api.bundles import absolute_base, bundle_base, reads_files, split_base
 from graft.api.deployments import Deploy
-from graft.api.protocol import RunReader
-from graft.api.starts import Start
+from graft.api.operations import Request, Signal
+from graft.api.protocol import RunReader, Service
+from graft.api.starts import Message, Start
 from graft.errors import UnknownRun
 from graft.plan import Plan
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
@@ -83,3 +85,19 @@ async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any]
         if run_id and (run := await reader.get(run_id, brief=True, summarize=True)).name == name:
             return Start(run.plan, params, run.flow_base, run_id)
     return Start(content.plan, params, content.base, run_id)
+
+
+async def submit_with_start(
+    service: Service, operation: Signal | Request, flow: str, params: Mapping[str, Any]
+) -> None:
+    """Send a signal or a request, and start its run from a deployed flow in the same commit if it does not exist."""
+    operation = evolve(operation, id=operation.id or secrets.token_hex(8))
+    start = await deployed_start(service, flow, params, operation.run_id)
+    try:
+        await service.summary(operation.run_id)
+    except UnknownRun:
+        message = Message(operation.name, operation.data, operation.id, isinstance(operation, Request))
+        start = evolve(start, message=message)
+    await service.start_run(start)  # for an existing run, this only checks its flow and params
+    if start.message is None:
+        await service.submit(operation)  # a front end may resume the run, or give it an environment

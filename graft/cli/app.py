@@ -16,6 +16,8 @@ PACKAGES = ("execution", "inspection", "authoring", "cluster", "setup")
 SHARED_MODULES = {
     "reject": "approve",
     "signal": "approve",
+    "request": "approve",
+    "stream": "state",
     "unpause": "pause",
     "cancel": "pause",
     "retry": "resume",

@@ -25,6 +25,7 @@ STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
     (errors.UnknownRun, 404, "unknown_run"),
     (errors.UnknownFlow, 404, "unknown_flow"),
     (errors.RunConflict, 409, "conflict"),
+    (errors.RequestRejected, 422, "request_rejected"),
     (errors.InvalidParams, 400, "invalid_params"),
     (errors.UsageError, 400, "invalid_request"),
     (errors.ExpressionError, 400, "invalid_expression"),

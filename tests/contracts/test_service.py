@@ -14,6 +14,8 @@ from graft.api.deployed_flows import package_flow
 from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
+from graft.api.starts import Message
+from graft.app.flows.loading import compile_flow
 from graft.app.stored_runs import StoredRuns
 from graft.client import Client, Start
 from graft.engine.commands import AppendAudit
@@ -139,6 +141,45 @@ async def test_paging(harness):
         first = await reader.find_page(RunQuery(), 2)
         second = await reader.find_page(RunQuery(), 2, first.below)
     assert (ids(first.runs), ids(second.runs), second.below) == (["c", "b"], ["a"], None)
+
+
+TALKING = """\
+import graft
+
+@graft.task
+def speak(ctx, data):
+    ctx.emit(data)
+
+@graft.flow
+async def talk():
+    for _ in range(2):
+        request = await anext(graft.requests("say"))
+        await speak(request.data)
+        graft.publish(said=request.data)
+        await request.reply(request.data)
+"""
+
+
+@every_reader
+async def test_state_requests_and_streams(harness):
+    service, file = harness.service, harness.base / f"talking_{harness.kind}.py"
+    file.write_text(TALKING)
+    start = Start(compile_flow(str(file)).plan, base=harness.base, run_id="r", message=Message("say", 0, "a", True))
+    for _ in range(2):
+        await service.start_run(start)
+        assert (await service.reply("r", "a", 30)).result() == 0
+    await service.submit(operations.Request("r", "say", {"$graft:typed": None}, "b"))
+    if harness.kind == "remote":
+        assert await service.request("r", "say", {"$graft:typed": None}, "b") == {"$graft:typed": None}
+        assert [item.offset async for item in service.stream("r", 1)] == [2]
+        assert (await service.state("r", 2)).is_finished
+    assert await harness.finish() == "succeeded"
+    with pytest.raises(RunConflict, match="has no request"):
+        await service.reply("r", "c")
+    async with harness.reader() as reader:
+        state, page = await reader.published("r", 1, 30), await reader.stream_page("r", 0, 30)
+    assert (state.fields, state.version, state.is_finished) == ({"said": {"$graft:typed": None}}, 2, True)
+    assert ([item.data for item in page.items], page.is_last) == ([0, {"$graft:typed": None}], True)
 
 
 async def test_receipts(harness):

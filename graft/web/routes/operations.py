@@ -11,12 +11,13 @@ from attrs import frozen
 from msgspec import Meta
 
 from graft.api import operations
+from graft.api.deployed_flows import submit_with_start
 from graft.api.protocol import RunReader, Service
 from graft.app.analysis.retry_preview import RetryPreview, preview_retry
 from graft.errors import GraftError
 from graft.statuses import FINAL, MANUAL
 from graft.web.problems import Problem, to_problem
-from graft.web.records import ReasonRequest
+from graft.web.records import ReasonRequest, StartIfAbsent
 from graft.web.routing import Route
 
 ACT: Final = "Workflows/Act"
@@ -67,6 +68,7 @@ class SignalRequest:
 
     name: Annotated[str, Meta(min_length=1)]
     data: Any = None
+    start: StartIfAbsent | None = None
 
 
 @frozen
@@ -144,8 +146,12 @@ async def reject_step(service: Service, run_id: str, body: RejectRequest, reques
 
 
 async def signal_run(service: Service, run_id: str, body: SignalRequest, request_id: str) -> None:
-    """Send a signal to the first step that waits for it, now or later."""
-    await service.submit(operations.Signal(run_id, body.name, body.data, request_id))
+    """Send a signal to the first step that waits for it, now or later. With `start`, start the run if necessary."""
+    signal = operations.Signal(run_id, body.name, body.data, request_id)
+    if body.start is None:
+        await service.submit(signal)
+    else:
+        await submit_with_start(service, signal, body.start.flow, body.start.params)
 
 
 async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:

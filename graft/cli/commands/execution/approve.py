@@ -1,4 +1,4 @@
-"""`graft approve`, `graft reject` and `graft signal`: respond to a waiting step."""
+"""`graft approve`, `graft reject`, `graft signal` and `graft request`: respond to a waiting step."""
 
 from __future__ import annotations
 
@@ -12,19 +12,20 @@ import click
 from attrs import evolve
 
 from graft.api import exit_codes
-from graft.api.operations import Approve, Reject, Resume, Signal
+from graft.api.operations import Approve, Reject, Request, Resume, Signal
 from graft.app.data_directory import find_step
 from graft.app.interrupts import Interrupts
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.app.runs import find_target, only_pending_approval, resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
-from graft.cli.render.terminal import note
+from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
+    from graft.api.runs import RunSummary
 
 Responder = Callable[["Service", str], Awaitable[tuple[str, str]]]
 """A function that submits a response under an idempotency key and returns (run id, message)."""
@@ -37,6 +38,16 @@ note_option = click.option(
     metavar="TEXT",
     help="A note to record in the history, with your name.",
 )
+start_option = click.option(
+    "--start",
+    "flow",
+    type=Utf8String(),
+    metavar="FLOW",
+    help="If RUN does not exist, start it from this deployed flow.",
+)
+params_option = click.option("--params", metavar="JSON", help="With --start: the params of the run, as an object.")
+
+POLL_SECONDS = 0.05
 
 
 def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_json: bool) -> int:
@@ -86,13 +97,32 @@ def approval_responder(
     return answer
 
 
-def signal_responder(run: str, name: str, data: Any) -> Responder:
+def signal_responder(run: str, name: str, data: Any, start: tuple[str, dict[str, Any]] | None = None) -> Responder:
     async def answer(engine: Service, id: str) -> tuple[str, str]:
-        run_id = await resolve_run_id(engine, run)
-        await engine.submit(Signal(run_id, name=name, data=data, id=id))
+        run_id = await _send(engine, Signal(run, name, data, id), start)
         return run_id, f"sent {name} to {run_id}"
 
     return answer
+
+
+async def _send(engine: Service, operation: Signal | Request, start: tuple[str, dict[str, Any]] | None) -> str:
+    """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
+    from graft.api.deployed_flows import submit_with_start
+
+    if start is not None:
+        await submit_with_start(engine, operation, *start)
+        return operation.run_id
+    run_id = await resolve_run_id(engine, operation.run_id)
+    await engine.submit(evolve(operation, run_id=run_id))
+    return run_id
+
+
+def _start(flow: str | None, params: str | None) -> tuple[str, dict[str, Any]] | None:
+    from graft.api.validation import decode_params
+
+    if flow is None and params is not None:
+        raise UsageError("--params requires --start")
+    return None if flow is None else (flow, decode_params(os.fsencode(params or "")))
 
 
 @click.command("approve")
@@ -151,9 +181,20 @@ def reject(run: str, step_name: str | None, reason: str, no_wait: bool, as_json:
 @run_argument()
 @click.argument("name", metavar="NAME")
 @click.argument("content", metavar="[JSON]", required=False)
+@start_option
+@params_option
 @waiting_options
 @location_options
-def signal(run: str, name: str, content: str | None, no_wait: bool, as_json: bool, location: Location) -> int:
+def signal(
+    run: str,
+    name: str,
+    content: str | None,
+    flow: str | None,
+    params: str | None,
+    no_wait: bool,
+    as_json: bool,
+    location: Location,
+) -> int:
     """Send the signal NAME to RUN. The first step to wait for it, now or later, receives JSON as its result.
 
     `--data JSON` also works, unless a directory has that name.
@@ -162,7 +203,71 @@ def signal(run: str, name: str, content: str | None, no_wait: bool, as_json: boo
     """
     if content is None and _is_json(location.data):  # other tools take the payload as `--data`
         content, location = location.data, evolve(location, data=os.environ.get("GRAFT_DATA", DEFAULT_DATA_DIRECTORY))
-    return submit_response(signal_responder(run, name, _read(content)), location, no_wait=no_wait, as_json=as_json)
+    answer = signal_responder(run, name, _read(content), _start(flow, params))
+    return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
+
+
+@click.command("request")
+@run_argument()
+@click.argument("name", metavar="NAME", type=Utf8String())
+@click.argument("content", metavar="[JSON]", required=False)
+@click.option("--id", type=Utf8String(), metavar="ID", help="An idempotency key: a repeat gets the first reply.")
+@click.option(
+    "--timeout",
+    "seconds",
+    type=click.IntRange(1, 1 << 31),
+    default=60,
+    metavar="SECONDS",
+    help="How long to wait for the reply (default: 60).",
+)
+@start_option
+@params_option
+@location_options
+def request(
+    run: str,
+    name: str,
+    content: str | None,
+    id: str | None,
+    seconds: int,
+    flow: str | None,
+    params: str | None,
+    location: Location,
+) -> int:
+    """Send the request NAME to the async flow of RUN, and print its reply as JSON.
+
+    The exit code is 1 if the flow rejects the request, and 3 if it has not replied in time.
+
+    An interrupted run is resumed, and continues until it waits again.
+    """
+    import trio
+
+    from graft.api.interaction import wait_for_reply
+    from graft.cli.session import resume_if_interrupted, run_with_service
+
+    operation = Request(run, name, _read(content, "request"), id or secrets.token_hex(8))
+    start = _start(flow, params)
+
+    async def body(engine: Service) -> int:
+        run_id = await _send(engine, operation, start)
+        await resume_if_interrupted(engine, run_id)
+        with trio.move_on_after(seconds) as scope:
+            reply = await wait_for_reply(engine, run_id, operation.id)
+        if scope.cancelled_caught:
+            note(f"run {run_id} has not replied in {seconds} s; repeat the request with --id {operation.id}")
+            return exit_codes.WAITING
+        if reply.status == "replied":
+            out_json(reply.value)
+        while not engine.is_remote and _is_busy(await engine.summary(run_id)):  # noqa: ASYNC110 - exiting would stop its steps
+            await trio.sleep(POLL_SECONDS)
+        reply.result()
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)
+
+
+def _is_busy(run: RunSummary) -> bool:
+    return run.status not in FINAL and run.waiting is None and not run.paused
 
 
 def _is_json(text: str) -> bool:
@@ -175,10 +280,10 @@ def _is_json(text: str) -> bool:
     return not os.path.exists(text)
 
 
-def _read(content: str | None) -> Any:
+def _read(content: str | None, noun: str = "signal") -> Any:
     from graft.plan.types import read_json
 
     try:
         return None if content is None else read_json(content)
     except ValueError as error:
-        raise UsageError(f"the signal payload is not JSON: {error}", hint="""write a string as '"text"'""") from None
+        raise UsageError(f"the {noun} payload is not JSON: {error}", hint="""write a string as '"text"'""") from None

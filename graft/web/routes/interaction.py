@@ -1,0 +1,118 @@
+"""Routes that read a run's published state, send it requests, and follow its stream."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import AsyncGenerator
+from typing import Annotated, Any, Final
+
+import trio
+from attrs import frozen
+from msgspec import Meta
+from starlette.responses import Response
+
+from graft.api import operations
+from graft.api.deployed_flows import submit_with_start
+from graft.api.interaction import (
+    MAX_WAIT_SECONDS,
+    WAIT_SECONDS,
+    PublishedView,
+    StreamItem,
+    check_after,
+    wait_for_reply,
+)
+from graft.api.protocol import RunReader, Service
+from graft.errors import GraftError, UsageError
+from graft.plan.calls import MAX_REQUEST_ID
+from graft.web.live import END, EVENT_STREAM, KEEPALIVE, RETRY, Watchers, message
+from graft.web.problems import HttpError, problem_response
+from graft.web.records import StartIfAbsent
+from graft.web.responses import Stream, json_response
+from graft.web.routing import Call, Route
+
+REPLY_SECONDS: Final = 30.0
+
+Version = Annotated[int, Meta(ge=0, description="The `version` that the caller already has.")]
+Offset = Annotated[int, Meta(ge=0, description="The offset of the last item that the caller already has.")]
+Wait = Annotated[float, Meta(ge=0, le=MAX_WAIT_SECONDS, description="How many seconds to wait.")]
+
+
+@frozen
+class RunRequest:
+    """A request to an async flow. One with the `id` of an earlier one is not handled again, and gets the same reply."""
+
+    name: Annotated[str, Meta(min_length=1)]
+    data: Any = None
+    id: Annotated[str, Meta(max_length=MAX_REQUEST_ID)] = ""
+    wait: Wait = REPLY_SECONDS
+    start: StartIfAbsent | None = None
+
+
+@frozen
+class RunReply:
+    """The reply of a flow, and the id of its request."""
+
+    id: str
+    value: Any
+
+
+async def get_state(reader: RunReader, run_id: str, after: Version = 0, wait: Wait = 0) -> PublishedView:
+    """Return the state that a run has published. With `wait`, first wait for a version beyond `after`."""
+    return await reader.published(run_id, after, wait)
+
+
+async def send_request(service: Service, run_id: str, body: RunRequest, request_id: str) -> Response:
+    """Send a request to an async flow, and return its reply. With `start`, start the run if it does not exist."""
+    id = body.id or request_id or secrets.token_hex(8)
+    request = operations.Request(run_id, body.name, body.data, id)
+    if body.start is None:
+        await service.submit(request)
+    else:
+        await submit_with_start(service, request, body.start.flow, body.start.params)
+    reply = await service.reply(run_id, id)
+    with trio.move_on_after(body.wait if reply.status == "pending" else 0):
+        reply = await wait_for_reply(service, run_id, id)
+    if reply.status == "pending":
+        hint = f"the request stands: repeat it with the id {id} to wait again"
+        raise HttpError(504, "reply_pending", f"run {run_id} has not replied in {body.wait:g} s", hint=hint)
+    try:
+        return json_response(RunReply(id, reply.result()))
+    except GraftError as error:
+        return problem_response(error)  # raising it would free the idempotency key of a request that was handled
+
+
+async def stream_chunks(call: Call, run_id: str, after: Offset = 0) -> Response:  # noqa: ASYNC124
+    """Stream what a run's steps emit, as `chunk` and `reset` events. `end` follows when the run has finished."""
+    if last_id := call.request.headers.get("last-event-id"):
+        if not re.fullmatch("[0-9]{1,18}", last_id):
+            raise UsageError("the header Last-Event-ID must be an offset")
+        after = int(last_id)
+    return Stream(_messages(call, run_id, check_after(after)), EVENT_STREAM, {"X-Accel-Buffering": "no"})
+
+
+async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes, None]:
+    prefix, wait_seconds = RETRY, 0.0
+    with call.shared(Watchers).admit():
+        while True:
+            async with call.backend.reading(call.caller) as reader:
+                page = await reader.stream_page(run_id, after, wait_seconds)
+            data = prefix + b"".join(message(item.kind, str(item.offset), item) for item in page.items)
+            yield data + END if page.is_last else data or KEEPALIVE  # noqa: ASYNC119 - closed by its caller
+            if page.is_last:
+                return
+            prefix, wait_seconds, after = b"", WAIT_SECONDS, after + len(page.items)
+
+
+ROUTES = (
+    Route("GET", "/runs/{run_id}/state", get_state, "Workflows/Published"),
+    Route("POST", "/runs/{run_id}/request", send_request, "Workflows/Act", schema=RunReply),
+    Route(
+        "GET",
+        "/runs/{run_id}/chunks",
+        stream_chunks,
+        "Workflows/ReadStream",
+        media_type=EVENT_STREAM,
+        schema=StreamItem,
+    ),
+)
