@@ -210,7 +210,7 @@ class StartRequests:
             moment=start.moment,
             no_cache=start.no_cache,
             retention=retention_message(start.retention),
-            message=start.message and _start_message(start.message),
+            message=None if start.message is None else _start_message(start.message),
         )
 
     async def start(self, calls: ClientCalls, start: Start) -> str:

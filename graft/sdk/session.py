@@ -367,8 +367,11 @@ class Session:
     async def stream(self, reply: Reply, run_id: str, after: int, follow: bool) -> StreamPage:
         """Return the items after an offset. With `follow`, there are none only if the run has finished."""
         poll = partial(self._service.stream_page, run_id, after)
-        page = await self._poll(run_id, poll, lambda page: bool(page.items) or page.is_last, None) if follow else None
-        return page or await poll(0)
+        if not follow:
+            return await poll(0)
+        page = await self._poll(run_id, poll, lambda page: bool(page.items) or page.is_last, None)
+        assert page is not None, "there is no timeout"
+        return page
 
     async def _poll(
         self, run_id: str, poll: Callable[[float], Awaitable[T]], is_ready: Callable[[T], bool], seconds: float | None
