@@ -1,0 +1,51 @@
+"""A conversation with a support agent, as one run. Each model call and each tool call is a step."""
+
+from pydantic_ai import Agent
+
+import graft
+from graft import Retry, approval, flow, task
+from graft.pydantic_ai import GraftDurability
+
+ORDERS = {"A17": {"item": "kettle", "cents": 3490}}
+
+durability = GraftDurability(stream=True, model_options={"retry": Retry(3), "timeout": "2m"})
+agent = Agent("openai-chat:scripted", name="support", capabilities=[durability], defer_model_check=True)
+
+
+@task(effect="once")
+def pay_back(order: str) -> str:
+    print("refunding", order)
+    return f"refunded {ORDERS[order]['cents']} cents"
+
+
+@agent.tool_plain
+def look_up(order: str) -> dict:
+    """Return the item and the price of an order."""
+    print("looking up", order)
+    return ORDERS.get(order, {"error": "no such order"})
+
+
+@agent.tool_plain(durable=False)  # it runs in the flow, so it can wait for days without a process
+async def refund(order: str) -> str:
+    """Refund an order, if a reviewer agrees."""
+    graft.publish(question=f"Refund {order}?")
+    try:
+        await approval(f"Refund {order}?", name="review", timeout="3d")
+    except (graft.Rejected, TimeoutError):
+        return "declined"
+    finally:
+        graft.publish(question=None)
+    return await pay_back(order)
+
+
+@flow
+async def conversation() -> None:
+    history, messages = [], graft.requests("say", str)
+    while True:
+        with graft.move_on_after("30d") as idle:
+            message = await anext(messages)
+        if idle.cancelled_caught:
+            return
+        result = await agent.run(message.data, message_history=history)
+        history = result.all_messages()
+        await message.reply(result.output)
