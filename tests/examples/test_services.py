@@ -38,10 +38,14 @@ def python(directory, *arguments):
 class Model(runpy.run_path(str(EXAMPLES / "chat/model_server.py"))["Handler"]):
     """The example's model, which stalls in the middle of its first reply."""
 
+    def handle(self):
+        with suppress(ConnectionError):  # the service was killed
+            super().handle()
+
     def deltas(self, messages):
         self.server.calls.append(len(messages))
         for number, delta in enumerate(super().deltas(messages)):
-            if number == 3 and self.server.calls.count(len(messages)) == 1:
+            if number == 3 and self.server.calls == [1, 3, 5]:
                 self.server.released.wait()
             yield delta
 
