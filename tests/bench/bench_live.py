@@ -1,6 +1,6 @@
 """Requests and streams through the library, compared with DBOS on SQLite.
 
-    python -m tests.bench.bench_live [--requests 200] [--streams 100] [--seconds 4]
+    python -m tests.bench.bench_live [--requests 200] [--streams 100] [--seconds 4] [--dbos-poll 1]
 
 Both systems have default settings and sync to disk, and every reply and chunk is checked. A request in DBOS is `send`
 followed by `get_event`. Each stream is a run whose step emits 50 chunks a second, with one reader in the calling
@@ -58,7 +58,8 @@ DBOS: Final = """\
 import asyncio, time
 from dbos import DBOS
 
-DBOS(config={"name": "bench", "system_database_url": "sqlite:///dbos.sqlite", "log_level": "ERROR"})
+config = {"name": "bench", "system_database_url": "sqlite:///dbos.sqlite", "log_level": "ERROR"}
+DBOS(config=config | {"notification_listener_polling_interval_sec": POLL_SECONDS})
 
 @DBOS.workflow()
 async def doubler():
@@ -165,8 +166,10 @@ def main() -> None:
     parser.add_argument("--streams", type=int, default=100)
     parser.add_argument("--seconds", type=int, default=4, help="how long each stream emits")
     parser.add_argument("--limit", type=int, default=12, help="the seconds after which unfinished streams are left")
+    parser.add_argument("--dbos-poll", type=float, default=1.0, help="the polling interval of DBOS, in seconds")
     options = parser.parse_args()
-    for name, workload in [("Graft", GRAFT), ("DBOS", DBOS)][: 1 + bool(find_spec("dbos"))]:
+    dbos = DBOS.replace("POLL_SECONDS", str(options.dbos_poll))
+    for name, workload in [("Graft", GRAFT), ("DBOS", dbos)][: 1 + bool(find_spec("dbos"))]:
         result = measure(workload, options)
         print(
             "{name}: {requests} requests, median {median_ms:.1f} ms, slowest {max_ms:.0f} ms; "

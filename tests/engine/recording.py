@@ -30,8 +30,11 @@ from graft.engine.commands import (
     AddToken,
     AnnounceLeader,
     AppendAudit,
+    AppendChunks,
+    ChunkBatch,
     ClaimBlobs,
     ClearRun,
+    FirstSignal,
     ForceFailover,
     ForgetJobs,
     ReleaseClaims,
@@ -334,9 +337,27 @@ async def failover(base: Path) -> None:
     harness.apply(ResumeFirings())
 
 
+async def streams(base: Path) -> None:
+    """Ignore a repeated and a stale batch of chunks, reset those of a lost attempt, and start a run with a request."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.register("a")
+    harness.start(flow(task("work")))
+    key = harness.key("work")
+    batch = ChunkBatch(*key, harness.state.steps[key].token, 0, 2, "work", b'["a","b"]')
+    harness.apply(AppendChunks((batch, batch)))
+    harness.register("b")
+    harness.down("a")
+    harness.apply(AppendChunks((batch, batch._replace(token=harness.state.steps[key].token))))
+    assert harness.state.runs[1].streamed == 5
+    first = FirstSignal("request:1", "request:ask", b"7", "sent")
+    harness.apply(StartRun("second", harness.state.runs[1].plan, b"{}", first_signal=first))
+
+
 TOGETHER: Final = {
     "failover": failover,
     "claims": claims,
+    "streams": streams,
     "costs": costs,
     "accounting": accounting,
     "anomalies": anomalies,

@@ -217,7 +217,7 @@ class FlowHosts(trio.abc.AsyncResource):
         host = self._hosts.get(key)
         if host is not None and not (host.execution.can_continue(page) and host.unloads == unload_count()):
             self.discard(attempt, host)
-        host = self._hosts[key] = self._hosts.pop(key, None) or _new_host(attempt, page, load)
+        host = self._hosts[key] = self._hosts.pop(key) if key in self._hosts else _new_host(attempt, page, load)
         host.users += 1
         try:
             yield host
