@@ -344,14 +344,14 @@ async def streams(base: Path) -> None:
     harness.register("a")
     harness.start(flow(task("work")))
     key = harness.key("work")
-    batch = ChunkBatch(*key, harness.state.steps[key].token, 0, 2, "work", b'["a","b"]')
+    batch = ChunkBatch(*key, harness.engine.state.steps[key].token, 0, 2, "work", b'["a","b"]')
     harness.apply(AppendChunks((batch, batch)))
     harness.register("b")
     harness.down("a")
-    harness.apply(AppendChunks((batch, batch._replace(token=harness.state.steps[key].token))))
-    assert harness.state.runs[1].streamed == 5
+    harness.apply(AppendChunks((batch, batch._replace(token=harness.engine.state.steps[key].token))))
+    assert harness.engine.state.runs[1].streamed == 5
     first = FirstSignal("request:1", "request:ask", b"7", "sent")
-    harness.apply(StartRun("second", harness.state.runs[1].plan, b"{}", first_signal=first))
+    harness.apply(StartRun("second", harness.engine.state.runs[1].plan, b"{}", first_signal=first))
 
 
 TOGETHER: Final = {

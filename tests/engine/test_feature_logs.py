@@ -35,6 +35,7 @@ STATES = {
     "schedules": (16, "6ac1c97b143c8763"),
     "standbys": (7, "1952549c214ef968"),
     "state": (8, "2c4ab86814a3a316"),
+    "streams": (8, "9a26623896ea72a8"),
     "together": (14, "c47b41484a6f6374"),
     "tokens": (5, "bcfa7ccd69fed622"),
     "triggers": (20, "c4604f317db42751"),
