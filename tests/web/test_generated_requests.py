@@ -73,6 +73,8 @@ def check_route(member, session, operation, examples):
         for values in (case.path_parameters, case.query, case.body):
             for name in sorted(EXISTING.keys() & values) if isinstance(values, dict) else ():
                 values[name] = data.draw(st.sampled_from([*EXISTING[name] * 2, values[name]]))
+        if isinstance(case.query, dict) and "wait" in case.query:
+            case.query["wait"] = 0  # the runs publish nothing
         request = case.as_transport_kwargs(member.urls["a"], {"Authorization": f"Bearer {member.token}"})
         with session.request(**request, stream=True, allow_redirects=False, timeout=60) as response:
             assert response.status_code < 500, (member.directory / "a.log").read_text()[-3000:]
