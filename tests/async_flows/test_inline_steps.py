@@ -120,6 +120,31 @@ async def test_another_key_is_a_divergence(local):
 
 
 @flow
+async def greetings():
+    names, attempts = probe.values["names"], 0
+
+    def count():
+        nonlocal attempts
+        attempts += 1
+
+    for _ in range(2):
+        await graft.step("count", count)
+    texts = await asyncio.gather(*(graft.step("greet", lambda name=name: f"hi {name}") for name in names))
+    await signal("go")
+    return dict(zip(names, texts, strict=True))
+
+
+async def test_closures_without_a_key_keep_their_results_in_another_order(local):
+    probe.values["names"] = ["ann", "bob"]
+    await local.start(greetings)
+    await local.reach("go")
+    probe.values["names"] = ["bob", "ann"]
+    await local.crash()
+    await local.runs.signal("r", "go")
+    assert await local.result() == {"ann": "hi ann", "bob": "hi bob"}
+
+
+@flow
 async def misused(how: str):
     await (graft.step("x", print, cache="1h") if how == "cache" else graft.step("x", asyncio.sleep(0)))
 

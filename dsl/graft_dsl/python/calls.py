@@ -58,6 +58,7 @@ class StepSpec:
     is_builtin: bool = False
     duration: Any = None
     closure: tuple[Callable[..., Any], Context] | None = None  # of an inline step
+    captured: dict[str, Any] = field(factory=dict)  # by that closure; only their digest is stored
     undo: tuple[Any, dict[str, Any], bool] | None = None  # its function or table, options, and whether it has arguments
 
     @property
@@ -67,12 +68,16 @@ class StepSpec:
 
     def identity(self) -> str:
         """Return what has to be equal on replay, besides stored arguments. Policies such as `retry` may change."""
+        if self.captured:
+            return fingerprint(self.captured)
         if not self.is_builtin:
             return f"{getattr(self.target, '__qualname__', '')} {sorted(self.expressions.items())}"
         options = {key: value for key, value in self.options.items() if key not in _POLICIES}
         return fingerprint((self.target.__name__, self.payload, options))
 
     def summary(self) -> str:
+        if self.captured:
+            return f"a closure over {', '.join(self.captured)}"
         return "" if self.payload is None else fingerprint(self.payload)
 
     def bind_param(self, argument: str, param: str) -> None:

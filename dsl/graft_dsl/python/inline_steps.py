@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, TypeVar, overload
+from datetime import date, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache, partial
+from pathlib import PurePath
+from types import CodeType, FunctionType
+from typing import Any, Final, TypeVar, overload
+from uuid import UUID
 
 from graft.errors import UsageError
 from graft_dsl.python import calls
@@ -12,6 +21,7 @@ from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import task
 
 R = TypeVar("R")
+_IMMUTABLE: Final = (str, bytes, int, float, Decimal, date, timedelta, Enum, UUID, PurePath)
 
 
 @task
@@ -33,7 +43,8 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
     Args:
         name: The name of the step.
         function: A function without parameters, or with only `ctx`.
-        key: A value that has to be the same on replay, in place of a task's arguments.
+        key: A value that has to be the same on replay, in place of a task's arguments. By default, it is the
+            strings, numbers and other immutable values that the closure has captured.
         **options: Step options, such as `retry`, `timeout` and `effect`.
 
     Example::
@@ -46,5 +57,36 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
         getattr(function, "close", lambda: None)()
         raise TypeError("`graft.step` takes a function: write `lambda: f(x)`, not `f(x)`")
     spec = calls.StepSpec(name, inline, options, closure=(function, copy_context()))
-    spec.add_arguments({} if key is None else {"key": key})
+    if key is None:
+        spec.captured = _captured_values(function)
+    else:
+        spec.add_arguments({"key": key})
     return calls.call_inline(spec)
+
+
+def _captured_values(function: Any) -> dict[str, Any]:
+    """Return the immutable inputs of a closure by name. They tell steps apart that have no `key`."""
+    values: dict[str, Any] = {}
+    if isinstance(function, partial):
+        values = _captured_values(function.func) | {str(n): part for n, part in enumerate(function.args)}
+        values |= function.keywords
+    elif isinstance(function, FunctionType):
+        code = function.__code__
+        names = reversed(code.co_varnames[: code.co_argcount])
+        values = dict(zip(names, reversed(function.__defaults__ or ()), strict=False)) | (function.__kwdefaults__ or {})
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            with suppress(ValueError):  # it is unbound
+                values |= {} if name in _assigned(code) else {name: cell.cell_contents}
+    return {name: value for name, value in values.items() if _is_immutable(value)}
+
+
+@lru_cache(maxsize=1024)
+def _assigned(code: CodeType) -> frozenset[str]:
+    """Return the `nonlocal` variables of a closure, which a replay leaves as they were."""
+    return frozenset(item.argval for item in dis.get_instructions(code) if item.opname == "STORE_DEREF")
+
+
+def _is_immutable(value: Any) -> bool:
+    if isinstance(value, (tuple, frozenset)):
+        return all(map(_is_immutable, value))
+    return value is None or isinstance(value, _IMMUTABLE)
