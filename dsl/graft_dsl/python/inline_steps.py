@@ -12,7 +12,7 @@ from enum import Enum
 from functools import lru_cache, partial
 from pathlib import PurePath
 from types import CodeType, FunctionType
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, TypeVar, cast, overload
 from uuid import UUID
 
 from graft.errors import UsageError
@@ -53,7 +53,7 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
     """
     if not in_async_flow():
         raise UsageError("`graft.step` was called outside an async flow", hint="call the function directly")
-    if not callable(function):
+    if not callable(cast("object", function)):
         getattr(function, "close", lambda: None)()
         raise TypeError("`graft.step` takes a function: write `lambda: f(x)`, not `f(x)`")
     spec = calls.StepSpec(name, inline, options, closure=(function, copy_context()))
