@@ -149,7 +149,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
         yield name, REQUEST_METHODS[name].request(run_id=run_id, path=path)
     yield "Step", pb.StepRequest(run_id="live", path="each[1]")
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
-    for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts"):
+    for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts", "Published", "ReadStream"):
         yield name, REQUEST_METHODS[name].request(run_id="failed")
     for name in ("Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
         yield name, REQUEST_METHODS[name].request()

@@ -165,10 +165,16 @@ async def open_site(base, ids, monkeypatch, clock, *, checks=True, **settings):
             await cluster.settled()
 
 
-@pytest.fixture(params=["a", pytest.param("abc", marks=pytest.mark.slow)], ids=["local", "three"])
+@pytest.fixture(params=["a", pytest.param("abc", marks=pytest.mark.release)], ids=["local", "three"])
 async def site(request, tmp_path, monkeypatch, steady_clock):  # noqa: F811
     async with open_site(tmp_path, request.param, monkeypatch, steady_clock) as site:
         yield site
+
+
+ALSO_IN_CI = pytest.mark.parametrize(
+    "site", ["a", pytest.param("abc", marks=pytest.mark.slow)], ids=["local", "three"], indirect=True
+)
+"""Runs a test on three members in CI, and not only before a release."""
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from graft.async_flows import execution
 from graft.engine.commands import AttemptSettled
 from graft.plan.calls import Activation, encode_activation
 from graft.worker.kinds import async_flows
-from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
+from tests.async_flows.sites import ALSO_IN_CI, eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import Declined, ShopError, decline, echo, gated, key_of, revert
 from tests.support.waiting import never, until
 
@@ -59,6 +59,7 @@ async def control_flow():
     return total
 
 
+@ALSO_IN_CI
 async def test_a_crash_at_every_commit_changes_nothing(site):
     crashes = []
     probe.values["is_recorded"] = lambda path: site.statuses().get(path) in ("succeeded", "failed")
@@ -244,6 +245,7 @@ async def race(style: str):
 
 
 @pytest.mark.parametrize("style", ["graft", "anyio", "wait"])
+@ALSO_IN_CI
 async def test_a_race_has_one_winner_and_no_step_outlives_its_flow(site, eviction, style):
     await site.start(race, style=style)
     await until(lambda: len(probe.calls) == 3)
@@ -801,6 +803,7 @@ async def waits():
     return await signal("go")
 
 
+@ALSO_IN_CI
 async def test_a_stale_host_can_neither_start_a_step_nor_finish_the_run(site):
     await site.start(waits)
     await site.reach("go")

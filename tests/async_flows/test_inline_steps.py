@@ -10,7 +10,7 @@ import pytest
 import graft
 from graft import Retry, flow, signal
 from graft.engine.driver import activations
-from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
+from tests.async_flows.sites import ALSO_IN_CI, eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import Declined, echo, revert
 from tests.support.waiting import until
 
@@ -66,6 +66,7 @@ async def interrupted(effect: str):
 
 
 @pytest.mark.parametrize("effect", ["idempotent", "once"])
+@ALSO_IN_CI
 async def test_a_crash_rebuilds_the_closure_by_a_replay(site, steady_clock, effect):
     await site.start(interrupted, effect=effect)
     await until(lambda: len(probe.calls) == 2)

@@ -57,10 +57,10 @@ def test_structurally_mutated_seeds(name: str, count: int) -> None:
 
 
 def test_member_accepts_the_seed_requests() -> None:
-    """Otherwise the fuzzer would exercise only rejections. `File` is exempt, since no file is stored."""
+    """Otherwise the fuzzer would exercise only rejections. Two are exempt, since no file or request is stored."""
     for method, request in valid_requests():
         send(method, request)
-    assert REQUEST_METHODS.keys() - {method for method, _ in valid_requests()} == {"File"}
+    assert REQUEST_METHODS.keys() - {method for method, _ in valid_requests()} == {"File", "Reply"}
 
 
 def test_stats_are_parsed_from_the_log() -> None:
