@@ -280,8 +280,8 @@ class Runs(RunReader):
 
     def _is_finished(self, run: Run) -> bool:
         """Return whether the run has finished, without reading the store while it is in memory."""
-        current = self._host.engine.state.runs.get(run.no)
-        return (self._run(run.id) if current is None else current).status in FINAL
+        current = self._host.engine.state.runs.get(run.no) or self._view.run(run.no)
+        return current is None or current.status in FINAL  # only a finished run can have been removed
 
     async def wait_announced(self, run_id: str, topic: int, is_ready: Callable[[], bool]) -> None:
         """Wait for a condition on a run's state, stream or reply. It must hold once the run has finished."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import trio
 
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
+from graft.errors import UnknownRun
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.observability.audit import AUDIT_FILE
 from graft.plan import Plan
@@ -57,6 +59,7 @@ async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(
 ) -> None:
     monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 3600)
     monkeypatch.setattr("graft.service.maintenance.retention.REMOVAL_BATCH_SIZE", 5)
+    monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", 0)
     flow = plan(tmp_path)
     async with open_embedded(tmp_path / "data") as engine:
         for number in range(30):
@@ -64,13 +67,27 @@ async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(
         await until(lambda: len(engine.run_ids()) <= 1 + 5)
 
 
+async def test_concurrent_callers_read_their_results_before_the_runs_expire(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("graft.service.maintenance.retention.REMOVAL_BATCH_SIZE", 5)
+    monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", DAY_MS)
+    flow, run_ids = plan(tmp_path), [f"r{number}" for number in range(30)]
+    async with open_embedded(tmp_path / "data") as engine:
+        for run_id in run_ids:
+            await end(engine, flow, run_id, RunRetention(keep=1))
+        assert {(await engine.wait(run_id)).status for run_id in run_ids} == {"succeeded"}
+
+
 @pytest.mark.slow
-async def test_sweeping_keeps_up_with_many_concurrent_callers(tmp_path: Path) -> None:
+async def test_sweeping_keeps_up_with_many_concurrent_callers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", 0)
     flow, backlogs = plan(tmp_path), []
 
     async def call(caller: int) -> None:
         for number in range(8):
-            await end(engine, flow, f"r{caller}-{number}", RunRetention(keep=1))
+            with suppress(UnknownRun):  # with no grace period, it may be gone before the wait begins
+                await end(engine, flow, f"r{caller}-{number}", RunRetention(keep=1))
             backlogs.append(len(engine.host.engine.state.removed))
 
     async with open_embedded(tmp_path / "data") as engine, trio.open_nursery() as nursery:

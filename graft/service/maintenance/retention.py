@@ -7,6 +7,7 @@ separately, so that frequent successes do not evict last night's failure.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final
@@ -25,6 +26,7 @@ from graft.statuses import FINAL
 REMOVAL_BATCH_SIZE: Final = 200  # runs per command
 
 INTERVAL_SECONDS: Final = 60.0
+GRACE_MS: Final = 10_000  # time for the caller of a run to read its result
 IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
 SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
@@ -68,15 +70,17 @@ class Pruner(MemberObserver):
 
     async def lead(self) -> None:
         """Prune periodically while this member is the leader. Raises Rejected."""
+        clock = self._host.orchestrator.time.clock
+        elected_at = clock()
         while True:
             started_at, self._finished = trio.current_time(), 0
-            await self.prune()
+            await self.prune(finished_by=max(elected_at, clock() - GRACE_MS))
             with trio.move_on_after(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at))):
                 while self._finished < max(REMOVAL_BATCH_SIZE, self._retained // SCANS_PER_FINISHED_RUN):
                     await self._progress.park()
 
-    async def prune(self) -> None:
-        """Scan all runs once, removing expired ones in batches."""
+    async def prune(self, finished_by: float = math.inf) -> None:
+        """Scan all runs once, removing in batches the expired ones that had finished by the given time."""
         host = self._host
         rules = {
             name: RunRetention(policy.keep, policy.age_ms) for name, policy in host.engine.state.retentions.items()
@@ -93,7 +97,8 @@ class Pruner(MemberObserver):
                 continue
             rule, kind = rules.get(run.name, self.default), (run.name, run.status == "succeeded")
             newer[kind] += 1
-            if 0 < rule.keep < newer[kind] or 0 < rule.age_ms <= now - run.ended_wall:
+            is_expired = 0 < rule.keep < newer[kind] or 0 < rule.age_ms <= now - run.ended_wall
+            if is_expired and run.ended_wall <= finished_by:
                 expired.append(run)
             if len(expired) == REMOVAL_BATCH_SIZE:
                 await self._remove(expired)
