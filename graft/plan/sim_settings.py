@@ -53,6 +53,21 @@ REGION_FAULTS: Final[dict[str, str]] = {
 }
 """Faults that change the shape of the simulated cluster, and are therefore off by default."""
 
+TASK_CRASH: Final = "task_crash"
+REQUEST_FAILURE: Final = "request_failure"
+TASK_FAULTS: Final[dict[str, str]] = {
+    TASK_CRASH: "a real task is killed at one of its commits, file operations or requests",
+    REQUEST_FAILURE: "a request of a real task is refused, gets a 503, times out or loses its response",
+}
+
+DUPLICATE_RUN: Final = "duplicate_run"
+OVERLAPPING_RUNS: Final = "overlapping_runs"
+RUN_FAULTS: Final[dict[str, str]] = {
+    DUPLICATE_RUN: "a second run gets the same params, and must change nothing",
+    OVERLAPPING_RUNS: "runs are interleaved at their effects, and must end as if they had taken turns",
+}
+"""Faults that many correct flows do not tolerate, and are therefore off by default."""
+
 FAULTS: Final[dict[str, str]] = {
     "crash": "a member crashes and restarts within two seconds",
     "outage": "a member crashes and stays down until its lease expires",
@@ -68,6 +83,8 @@ FAULTS: Final[dict[str, str]] = {
     "preemption": "a job on an external executor is preempted after it has had its effect",
     "executor_outage": "the external executors are unreachable, sometimes beyond `confirm_timeout`; core tier only",
     "no_answer": "an approval or a signal never arrives",
+    **TASK_FAULTS,
+    **{name: f"{text}; only if named, with real tasks" for name, text in RUN_FAULTS.items()},
     **{name: f"{text}; full tier only" for name, text in FULL_TIER_FAULTS.items()},
     **{name: f"{text}; only if named, core tier only" for name, text in REGION_FAULTS.items()},
 }
@@ -79,6 +96,8 @@ FAULT_CLASSES: Final[dict[str, tuple[str, ...]]] = {
     "disks": ("torn_write", "slow_disk", "full_disk", "failed_write", "rotten_entry", "lost_disk"),
     "clocks": ("clock_jump",),
     "steps": ("step_error", "lost_reply"),
+    "tasks": tuple(TASK_FAULTS),
+    "runs": tuple(RUN_FAULTS),
     "executors": ("preemption", "executor_outage"),
     "people": ("no_answer", "paused_run"),
     "regions": tuple(REGION_FAULTS),
@@ -114,6 +133,10 @@ def fault_kinds(name: str) -> tuple[str, ...]:
     """Expand the name of a fault or a fault class. An unknown name expands to nothing."""
     return FAULT_CLASSES.get(name, (name,) if name in FAULTS else ())
 
+
+REAL_KINDS: Final = ("python", "run", "exec")
+STATE_VARIABLES: Final = ("tables", "files", "snapshot")
+"""The variables with which invariants read what real tasks have written."""
 
 FREEZE: Final = "freeze"
 LOST_REPLY: Final = "lost_reply"
@@ -162,7 +185,8 @@ class Mock(msgspec.Struct, frozen=True):
             and durations. Explicit settings take precedence.
         may_stay: Allow its effect to remain after the run fails.
         model: The service it acts on: a name from `MODELS`, or `package.module:Class`.
-        real: Call the real function in the full tier.
+        real: Whether to run its real code in the full tier. None leaves that to `Simulation.runs_all`.
+        may_fall_back: Allow its real code to succeed with another result after a failed request.
     """
 
     returns: Tree | None = None
@@ -173,10 +197,11 @@ class Mock(msgspec.Struct, frozen=True):
     errors: tuple[str, ...] = ()
     may_stay: bool = False
     model: str = ""
-    real: bool = False
+    real: bool | None = None
     recorded: Mapping[str, Any] = {}
     recorded_state: Mapping[str, dict[str, Any] | None] = {}
     recorded_ms: Mapping[str, int] = {}
+    may_fall_back: bool = False
 
 
 @frozen
@@ -213,6 +238,7 @@ class Simulation:
         runs: The runs to simulate, whose params override `params`. Empty means one run.
         base: The directory from which step functions and custom models are imported.
         unattended: No operator retries parked steps or resolves uncertain ones.
+        runs_all: All functions and commands are real, unless their mock says otherwise or they cannot run.
     """
 
     members: int = 3
@@ -229,10 +255,20 @@ class Simulation:
     unattended: bool = False
     min_slots: int = 0  # in the whole cluster
     environment: TaskEnvironment = field(factory=TaskEnvironment)
+    runs_all: bool = False
 
     @property
     def real_steps(self) -> list[str]:
         return [name for name, mock in self.mocks.items() if mock.real]
+
+    @property
+    def has_real_steps(self) -> bool:
+        return self.runs_all or bool(self.real_steps)
+
+    def is_real(self, name: str, kind: str) -> bool:
+        """Return whether a step of this node kind is meant to run its real code."""
+        real = self.mocks[name].real if name in self.mocks else None
+        return (self.runs_all and kind in REAL_KINDS and real is not False) or (bool(real) and kind == "python")
 
     def with_overrides(self, members: int | None, faults: Sequence[str], *, unattended: bool = False) -> Simulation:
         """Return a copy with the member count and the faults overridden, unless None or empty."""

@@ -28,6 +28,7 @@ class Fault:
         times: The number of consecutive attempts that fail.
         member: The target member. If empty, one is chosen at random.
         operation: An operation of `member`, such as `write3`, that triggers the fault instead of `point`.
+            With `step`, an effect of that task, such as `crash@3`.
     """
 
     kind: str

@@ -15,7 +15,7 @@ TIERS: Final = (CORE, FULL)
 
 def choose_tier(requested: str | None, simulation: Simulation) -> str | None:
     """Return the tier for all seeds, or None to leave it open. Only the full tier calls real tasks."""
-    return requested or (FULL if simulation.real_steps else None)
+    return requested or (FULL if simulation.has_real_steps else None)
 
 
 def make_tier(name: str) -> Callable[[], Tier]:

@@ -24,6 +24,7 @@ from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult
+from graft.sim.full.protection import require_confinement
 from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, choose_tier, make_tier
 
@@ -55,14 +56,20 @@ class TestedFlow:
         *,
         unattended: bool = False,
         mocks: str | Path | None = None,
+        real: bool = False,
     ) -> TestedFlow:
         """Compile and prepare a flow. Raises `InvalidFlow` or `UsageError`."""
         faults = faults.split(",") if isinstance(faults, str) else faults
+        if real:
+            require_confinement()
         compiled = compile_flow(str(flow), allow_outside=True)
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
+        simulation = evolve(simulation, runs_all=real)
         tier = choose_tier(tier, simulation)
+        if real and tier == CORE:
+            raise UsageError('real=True and tier="core" are mutually exclusive')
         with explain_errors(compiled.declared):
             simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(tier or CORE))
             simulator.check_results()
@@ -85,6 +92,7 @@ class TestedFlow:
             explore=explore,
             tier=self.tier,
             unattended=self.simulator.scenario.simulation.unattended,
+            real=self.simulator.scenario.simulation.runs_all,
         )
         return command if self.mocks is None else f"{command} --mocks {shlex.quote(str(self.mocks))}"
 
@@ -120,6 +128,8 @@ class simulate:
         tier: `"core"` or `"full"`. The default is `"core"`, unless the flow has real tasks.
         mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
         strict: Also fail on warnings and coverage gaps, such as a step that never ran.
+        real: Run all Python tasks and commands, as `graft sim --real` does. The kernel cannot confine a test runner, so
+            this requires `GRAFT_SIM_CONFINE=0`.
     """
 
     flow: NamedFlow
@@ -131,6 +141,7 @@ class simulate:
     tier: str | None = field(default=None, kw_only=True)
     mocks: str | Path | None = field(default=None, kw_only=True)
     strict: bool = field(default=False, kw_only=True)
+    real: bool = field(default=False, kw_only=True)
     _is_used: bool = field(default=False, init=False)
 
     def __del__(self) -> None:
@@ -164,7 +175,13 @@ class simulate:
         self._is_used = True
         try:
             tested = TestedFlow.of(
-                self.flow, self.members, self.faults, self.tier, unattended=self.unattended, mocks=self.mocks
+                self.flow,
+                self.members,
+                self.faults,
+                self.tier,
+                unattended=self.unattended,
+                mocks=self.mocks,
+                real=self.real,
             )
             with closing(tested.simulator):
                 return self._simulate(tested, claim)

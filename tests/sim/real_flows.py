@@ -1,9 +1,11 @@
 """Flows with real tasks, written to the working directory."""
 
+from contextlib import contextmanager
 from pathlib import Path
 from textwrap import indent
 
 from graft.sim.flow.exploration import named_trial
+from graft.sim.flow.sweep import CYCLE, FlowSweep
 from graft.testing.simulation import TestedFlow
 
 HEADER = """\
@@ -37,19 +39,56 @@ def native_connect(port):
 """Functions that raise no audit events, like those of a C library."""
 
 
-def real_flow(body, *, module="", node="", sim="", tier=None):
+def project_bytes(root=None):
+    files = (path for path in (root or Path.cwd()).rglob("*") if "__pycache__" not in path.parts)
+    return {path: path.is_file() and path.read_bytes() for path in files}
+
+
+@contextmanager
+def unchanged(root=None):
+    """Assert that the block leaves a directory, by default the working directory, byte for byte as it was."""
+    before = project_bytes(root)
+    try:
+        yield
+    finally:
+        assert project_bytes(root) == before
+
+
+def real_flow(body, *, module="", node="", sim="", tier=None, faults=(), mock="real = true", real=False):
     """Return the simulator of a flow whose real step `load` has the given body."""
     keyword = "async def" if "await " in body else "def"
     Path("real_code.py").write_text(f"{HEADER}{module}\n{keyword} load(ctx, item: int = 0):\n{indent(body, '    ')}\n")
     Path("flow.toml").write_text(
-        f"[nodes.load]\npython = 'real_code:load'\n{node}\n[sim]\n{sim}\n[sim.mock.load]\nreal = true\n"
+        f"[nodes.load]\npython = 'real_code:load'\n{node}\n[sim]\n{sim}\n[sim.mock.load]\n{mock}"
     )
-    return TestedFlow.of("flow.toml", 1, (), tier).simulator
+    return simulator_of("flow.toml", tier=tier, faults=faults, real=real)
+
+
+def simulator_of(flow, *, tier=None, faults=(), real=True):
+    with unchanged():
+        return TestedFlow.of(flow, 1, faults, tier, real=real).simulator
 
 
 def findings(simulator, *faults):
-    """Return the findings of a run with the faults, by default a lost result of `load`."""
+    """Return the first lines of the findings of a run with the faults, by default a lost result of `load`."""
     trial = named_trial(simulator, faults or ["load:lost_reply"])
-    result = simulator.replay(trial)
+    with unchanged():
+        result = simulator.replay(trial)
     assert set(result.struck) == set(trial.names)
-    return "\n".join(finding.text for finding in result.findings)
+    return "\n".join(finding.text.partition("\n")[0] for finding in result.findings)
+
+
+def sweep_tasks(simulator):
+    """Try every fault inside the tasks, and return the sweep."""
+    assert (simulator.baseline.status, simulator.baseline.findings) == ("succeeded", ())
+    sweep = FlowSweep()
+    with unchanged():
+        for seed in range(simulator.seeds_for_tasks):
+            if seed % CYCLE != CYCLE - 1:
+                sweep.add(simulator.run_seed(seed))
+    return sweep
+
+
+def problems(simulator):
+    """Return the text of all that `sweep_tasks` finds."""
+    return "\n".join(failure.finding.text for failure in sweep_tasks(simulator).findings.values())

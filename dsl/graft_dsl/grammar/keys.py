@@ -163,7 +163,8 @@ MOCK = Fields(
         ),
         "errors": KeySpec(ListOf(ErrorType(), min_length=1), "the errors of the first attempts, in order"),
         "may_stay": KeySpec(Bool(), "allow the step's effect to remain after the run fails"),
-        "real": KeySpec(Bool(), "call the real function in a sandbox, and check that a retry changes nothing"),
+        "real": KeySpec(Bool(), "`true` runs the real function in a sandbox; `false` mocks the step despite `--real`"),
+        "may_fall_back": KeySpec(Bool(), "allow the real task to succeed with another result after a failed request"),
         "model": KeySpec(
             OneOf(tuple(MODELS), or_class=True), "a model of the external system, which invariants can inspect"
         ),
@@ -193,7 +194,7 @@ SIM = Fields(
     {
         "members": KeySpec(Integer(1, 7), "the cluster size (default: 3)"),
         "faults": KeySpec(
-            ListOf(OneOf((*FAULTS, *FAULT_CLASSES))), "the faults to inject (default: all but `regions`)"
+            ListOf(OneOf((*FAULTS, *FAULT_CLASSES))), "the faults to inject (default: all but `regions` and `runs`)"
         ),
         "params": KeySpec(TableOf(Anything()), "params for all runs"),
         "runs": KeySpec(ListOf(SIM_RUN, min_length=1), "concurrent runs to simulate (default: one)"),

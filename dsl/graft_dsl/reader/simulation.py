@@ -26,6 +26,7 @@ from graft.plan.sim_settings import (
     MODELS,
     NO_ANSWER,
     OCCURRENCE,
+    STATE_VARIABLES,
     CallResults,
     FlowInvariant,
     HttpRoute,
@@ -277,7 +278,7 @@ def _check_failures(flow: FlowDecl, kind: str, mock: Any, at: At) -> None:
 
 def _check_invariant(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, SimulatedStep], expr: Expr) -> None:
     types: dict[str, Any] = {"params": typing.params, "run": _RUN, "outputs": flow.result or "any"}
-    types["world"] = _world_type(flow, expr)
+    types |= {"world": _world_type(flow, expr), **dict.fromkeys(STATE_VARIABLES, "any")}
     for ref in expr.parsed.refs:
         name, _, arguments = ref.partition(" ")
         if not arguments:
@@ -404,7 +405,8 @@ def _mock(read: dict[str, Any]) -> Mock:
         fails=tuple(read["fails"].items()),
         errors=tuple(read.get("errors", ())),
         may_stay=read.get("may_stay", False),
-        real=read.get("real", False),
+        real=read.get("real"),
+        may_fall_back=read.get("may_fall_back", False),
         model=read.get("model", ""),
     )
 

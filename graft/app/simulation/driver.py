@@ -36,7 +36,7 @@ from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult, FlowTrial
-from graft.sim.full.protection import Protection, denied_by_kernel, run_unconfined, scratch_root
+from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.usercode.importer import source_of
 
@@ -44,10 +44,12 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
 
 SEEDS = range(500)
+EXTRA_SEEDS: Final = 40  # by default with `real`, beyond those that disturb each effect once
 MAX_SHRUNK = 5  # counterexamples to shrink
 CORE_BUDGET_SHARE: Final = 0.75  # the core tier's share of the time budget
 _REAL: Final = re.compile(rb"""(?m)^[^#\n]*\breal["']?\s*[=:]\s*[Tt]rue""")
 _HAS_REAL_TASKS: Final = b"_GRAFT_SIM_HAS_REAL_TASKS"  # set for a restart, if only compiling revealed them
+_HASH_SEED: Final = b"PYTHONHASHSEED"
 
 
 @frozen
@@ -73,6 +75,7 @@ class SimulationOptions:
     allow_outside: bool = False
     recorded: RecordedMocks | None = None
     recorded_flags: str = ""  # the flags that select `recorded`, with a leading space
+    real: bool = False
 
     def rerun_command(self, flow: str, result: FlowResult) -> str:
         """Return the command that reproduces a run with the same faults."""
@@ -84,6 +87,7 @@ class SimulationOptions:
             explore=self.explore,
             tier=self.tier,
             unattended=self.unattended,
+            real=self.real,
         )
         same += self.recorded_flags
         return f"{same} {ALLOW_OUTSIDE}" if self.allow_outside else same
@@ -122,6 +126,7 @@ class TierRuns:
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
         simulation = compiled.simulation.with_overrides(options.members, options.faults, unattended=options.unattended)
+        simulation = evolve(simulation, runs_all=options.real)
         if options.recorded is not None:
             simulation = apply_mocks(compiled.plan, simulation, options.recorded)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))
@@ -132,9 +137,7 @@ class TierRuns:
 
     @property
     def has_real_tasks(self) -> bool:
-        return self.options.tier == FULL and any(
-            mock.real for mock in self.simulator.scenario.simulation.mocks.values()
-        )
+        return self.options.tier == FULL and self.simulator.scenario.simulation.has_real_steps
 
     @property
     def protection(self) -> Protection | None:
@@ -203,12 +206,24 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
 
     With real tasks, the `graft` command is confined from here on, so the reporter must write with `run_unconfined`.
     """
-    if options.tier == CORE or not (_HAS_REAL_TASKS in os.environb or _declares_real_tasks(flow)):
+    if options.real and options.tier == CORE:
+        raise UsageError("--real and --tier core are mutually exclusive", hint="only the full tier runs real code")
+    if options.tier == CORE or not (options.real or _HAS_REAL_TASKS in os.environb or _declares_real_tasks(flow)):
         return _simulate(flow, options, reporter)
+    if is_command_line() and not os.environb.get(_HASH_SEED, b"").isdigit():
+        _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
 
     with confined_imports(owns_process=is_command_line()):
+        if options.real:
+            require_confinement()
         return _simulate(flow, options, reporter)
+
+
+def _restart_for_real_tasks() -> None:
+    """Restart the command with a fixed hash seed, so that a replay iterates over sets in the same order."""
+    hash_seed = given if (given := os.environb.get(_HASH_SEED, b"")).isdigit() else b"1"
+    restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: hash_seed})
 
 
 def _declares_real_tasks(flow: str) -> bool:
@@ -226,13 +241,13 @@ def _declares_real_tasks(flow: str) -> bool:
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     compiled = compile_flow(flow, allow_outside=options.allow_outside)
     if compiled.simulation.real_steps and options.tier != CORE and scratch_root() is None and is_command_line():
-        restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1"})  # its modules may hold real files
+        _restart_for_real_tasks()  # its modules may hold real files
     with explain_errors(compiled.declared):
         return _simulate_compiled(flow, compiled, options, reporter)
 
 
 def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions, reporter: Reporter) -> int:
-    options = evolve(options, tier=choose_tier(options.tier, compiled.simulation))
+    options = evolve(options, tier=FULL if options.real else choose_tier(options.tier, compiled.simulation))
     first = TierRuns.of(compiled, options)
     reporter.tier_ready(first)
     if (trial := options.single_trial(first.simulator)) is not None:
@@ -249,11 +264,8 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         baseline = tier.simulator.baseline
         if baseline.findings:  # the flow fails even without faults
             return _report_run(flow, tier, baseline, baseline.findings[:1], reporter)
-    if tiers[-1].has_real_tasks:
-        from graft.sim.full.repeatability import check_repeatable  # only this tier needs Trio
-
-        scene = tiers[-1].simulator.scenario
-        check_repeatable(scene.cluster.graph.plan, scene.simulation)
+    if options.real and options.seeds is SEEDS:
+        options = evolve(options, seeds=SEEDS[: first.simulator.seeds_for_tasks + EXTRA_SEEDS])
     return _sweep(flow, tiers, options, reporter)
 
 
@@ -292,7 +304,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))
     if options.save_seeds is not None:
         failures = [failure for tier in tiers for failure in tier.sweep.findings.values()]
-        findings = {failure.first.seed: failure.finding.text for failure in failures}
+        findings = {failure.first.drawn_from or failure.first.seed: failure.finding.text for failure in failures}
         run_unconfined(save_seeds, options.save_seeds, findings)
     if is_interrupted:
         return exit_codes.INTERRUPTED

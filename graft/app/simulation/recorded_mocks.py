@@ -101,7 +101,7 @@ def apply_mocks(plan: Plan, simulation: Simulation, recorded: RecordedMocks) -> 
             recorded_ms={path: step.duration_ms for path, step in steps.items() if step.duration_ms is not None},
         )
     params = {param.name: recorded.params[param.name] for param in plan.root.params if param.name in recorded.params}
-    for name in params if not simulation.real_steps else ():  # otherwise the validator runs again
+    for name in params if not simulation.has_real_steps else ():  # otherwise the validator runs again
         if (step := recorded.steps.get(validator_name(name))) and step.result is not UNSET:
             params[name] = displayed(step.result)
     return evolve(simulation, mocks=mocks, params={**params, **simulation.params}, min_slots=recorded.concurrency)

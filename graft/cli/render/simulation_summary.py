@@ -14,6 +14,7 @@ from graft.plan.sim_settings import FAULTS
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.sweep import Coverage, FlowSweep
+from graft.sim.flow.task_faults import TASK_FAULT_NOUNS
 from graft.sim.full.protection import Protection
 
 
@@ -127,6 +128,13 @@ def _coverage_lines(coverage: CoverageReport, label: str) -> Iterator[str]:
         both_ways = sum(len(condition.outcomes) > 1 for condition in coverage.conditions)
         parts.append(f"{both_ways} of {counted(len(coverage.conditions), 'condition')} went both ways")
     yield f"{label}: {'; '.join(parts)}; real code: {', '.join(coverage.real) or 'none'}"
+    if coverage.task_faults:
+        counts = coverage.task_faults.items()
+        tried = (f"{count['tried']} of {counted(count['of'], TASK_FAULT_NOUNS[kind])}" for kind, count in counts)
+        yield f"inside tasks: {', '.join(tried)}"
+    if count := len(coverage.mocked):
+        subject = "1 task was" if count == 1 else f"{count} tasks were"
+        yield f"note: {subject} mocked; use --real to run the real code and crash it at each effect"
     if coverage.map_sizes:
         yield "map sizes: " + "; ".join(f"{name} {format_sizes(sizes)}" for name, sizes in coverage.map_sizes.items())
 

@@ -61,11 +61,11 @@ class Advice:
 class Symptom(NamedTuple):
     """An observation about a step.
 
-    It failed the run with a `transient` error or a `timeout`, or it took effect in a run in which `approval` was
-    `approved` or had `expired`.
+    It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code. Its retry changed
+    the run's `outputs`. Or it took effect in a run in which `approval` was `approved` or had `expired`.
     """
 
-    kind: Literal["transient", "timeout", "approved", "expired"]
+    kind: Literal["transient", "timeout", "request", "outputs", "approved", "expired"]
     step: str
     approval: str = ""
 
@@ -83,6 +83,14 @@ class SymptomLog:
             self._verdicts[path] = "expired"
         elif status == "succeeded":
             self._verdicts.setdefault(path, "approved")
+
+    def add(self, symptom: Symptom) -> None:
+        self._failures.add(symptom)
+
+    @property
+    def expired(self) -> set[str]:
+        """The paths of the waits that got no answer."""
+        return set(filter(self.has_expired, self._verdicts))
 
     def has_expired(self, path: str) -> bool:
         return self._verdicts.get(path) == "expired"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
@@ -19,19 +18,17 @@ from graft.plan import Node, Plan
 from graft.plan.actions import TASK_KINDS, WaitAction
 from graft.plan.pools import render_rate
 from graft.plan.quantities import render_duration
-from graft.plan.sim_settings import Mock, mock_table
+from graft.plan.sim_settings import Mock
 from graft.sim.flow.advice import Advice, Symptom
 from graft.sim.flow.approval_gates import may_write
 from graft.sim.flow.cluster import bootstrap_cluster
 from graft.sim.flow.interfaces import FlowMember
-from graft.sim.flow.invariants import PlannedStep, has_lasting_effect
+from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import step_name
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario, quiet_members
 from graft.sim.shrinking import Shrinker
 from graft.statuses import FINAL
-
-MIN_ROUNDS = 3  # a shorter queue is not worth a suggestion
 
 MAX_SUGGESTIONS: Final = 2  # per rule; warnings are not limited
 
@@ -104,30 +101,6 @@ def missed_deadline(scenario: Scenario, trial: FlowTrial) -> Advice | None:
     return None
 
 
-def untested_deadlines(scenario: Scenario, baseline: FlowResult) -> Iterator[Advice]:
-    """Yield the time available to each item of a long queue whose latency is unknown."""
-    first_run = (path for path in baseline.course.steps if ":" not in path.partition("[")[0])
-    queues = Counter((step_name(path), scope) for path in first_run for scope in _enclosing(path)[1:])
-    advised = set[str]()
-    for (name, scope), items in queues.items():
-        mock, deadline_ms = scenario.simulation.mocks.get(name, Mock()), _deadline_ms(scenario, step_name(scope))
-        is_timed = mock.latency_ms is not None or mock.recorded_ms
-        if deadline_ms is None or is_timed or name in advised or name not in scenario.planned:
-            continue
-        limits = [limit for limit in _limits(scenario, name) if not limit.per_ms]
-        if (limit := min(limits, key=lambda limit: limit.width, default=None)) is None:
-            continue
-        rounds, timeout_ms = math.ceil(items / limit.width), scenario.planned[name].node.timeout_ms
-        if rounds >= MIN_ROUNDS and (timeout_ms is None or rounds * timeout_ms > deadline_ms):
-            advised.add(name)
-            message = (
-                f"{_label(step_name(scope))} misses its {render_duration(deadline_ms)} deadline if `{name}` takes more "
-                f"than {duration(deadline_ms // rounds)}: {items} items pass through {limit.label}"
-            )
-            fix = f'test it with real durations: use --from RUN, or {mock_table(name)} latency = "…"'
-            yield Advice("deadline", step_name(scope), message, fix, key="timeout")
-
-
 def _bottleneck(scenario: Scenario, durations: dict[str, list[int]], took_ms: int) -> tuple[str, str]:
     """Describe the step or limit that accounts for most of the time, and its remedy. Both are "" if none does."""
     slots = sum(count for _, count in scenario.cluster.setup.slots) * len(scenario.cluster.members)
@@ -195,27 +168,21 @@ def _label(scope: str) -> str:
     return f"`{scope}`" if scope else "the run"
 
 
-# Approvals and timers that hold nothing back, usually because a `needs` edge is missing
+# Approvals that hold nothing back, usually because a `needs` edge is missing
 
 
 def ignored_waits(planned: Mapping[str, PlannedStep]) -> Iterator[Advice]:
-    """Yield advice for each such wait that runs concurrently with a side effect.
-
-    It is a warning only for an approval that no enclosing scope turns into a gate. A timer may be a minimum duration.
-    """
+    """Warn of each such approval that runs concurrently with a side effect, unless an enclosing scope is the gate."""
     for name, step in planned.items():
         wait = step.node
-        is_approval = isinstance(wait.action, WaitAction) and wait.action.what == "approval"
-        if step.is_final or not (is_approval or wait.action.is_timer) or _has_dependents(planned, name):
+        if step.is_final or not isinstance(wait.action, WaitAction) or wait.action.what != "approval":
             continue
         scopes = [name[:end] for end, character in enumerate(name) if character == "/"]
-        is_gate = any(_has_dependents(planned, scope) for scope in scopes)
-        if concurrent := _concurrent_writers(planned, name):
+        is_gate = any(_has_dependents(planned, scope) for scope in (name, *scopes))
+        if not is_gate and (concurrent := _concurrent_writers(planned, name)):
             message = f"`{concurrent[-1]}` runs without waiting for `{name}`, which no step depends on"
             fix = f'add "{wait.name}" to the `needs` of the steps that it should hold back (in Python, use `.after`)'
-            yield Advice(
-                "ignored_wait", concurrent[-1], message, fix, key="needs", is_warning=is_approval and not is_gate
-            )
+            yield Advice("ignored_wait", concurrent[-1], message, fix, key="needs", is_warning=True)
 
 
 def _siblings(planned: Mapping[str, PlannedStep], name: str) -> dict[str, Node]:
@@ -261,14 +228,8 @@ def _concurrent_writers(planned: Mapping[str, PlannedStep], name: str) -> list[s
 def rank_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:
     """Return advice in order of harm, and within a rule by the number of affected runs."""
     scenario, ranked = simulator.scenario, list(_unapproved(simulator, sweep, rerun))
-    waits = list(ignored_waits(scenario.planned))
-    ranked += (advice for advice in waits if advice.is_warning)
-    for suggestions in (
-        (advice for advice in waits if not advice.is_warning),
-        untested_deadlines(scenario, simulator.baseline),
-        _repeated_effects(scenario, sweep),
-        _missing_retries(scenario, sweep),
-    ):
+    ranked += ignored_waits(scenario.planned)
+    for suggestions in (_changed_outputs(simulator, sweep, rerun), _missing_retries(scenario, sweep)):
         ranked += islice(suggestions, MAX_SUGGESTIONS)
     return [evolve(advice, rank=rank) for rank, advice in enumerate(ranked, 1)]
 
@@ -316,27 +277,24 @@ def _shrink(simulator: FlowSimulator, trial: FlowTrial, symptom: Symptom) -> Flo
     return shrinker.best
 
 
-def _repeated_effects(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:
-    """Report repeated commands and functions. The built-in invariants cover steps with certain side effects."""
-    for name, runs in sorted(sweep.repeated.items(), key=lambda entry: (-entry[1], entry[0])):
-        if (step := scenario.planned.get(name)) is None or name in sweep.coverage.retried:  # its repeat was tested
-            continue
-        node = step.node
-        if may_write(node) and not has_lasting_effect(node) and node.kind != "http" and node.cache is None:
-            message = f"any side effect of `{name}` can repeat: it took effect twice in {runs} of {sweep.seeds} runs"
-            fix = (
-                'set effect = "idempotent" or "pure" if that is harmless; otherwise use effect = "once" with a `check`'
-            )
-            yield Advice("may_repeat", name, message, fix, runs)
+def _changed_outputs(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> Iterator[Advice]:
+    for symptom, runs in _symptoms(sweep, "outputs"):
+        message = f"a retry of `{symptom.step}` leaves the same state, but changes the run's outputs"
+        fix = "if callers rely on them, return the same result when the work is already done"
+        command = rerun(_shrink(simulator, sweep.first_with[symptom], symptom))
+        yield Advice("changed_outputs", symptom.step, message, fix, runs, command=command)
 
 
 def _missing_retries(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:
-    for (_, name, _), runs in _symptoms(sweep, "transient"):
-        if (step := scenario.planned.get(name)) is None:
+    """Report steps that a failed request or a declared error has failed. An invented error is no evidence."""
+    for (kind, name, _), runs in (*_symptoms(sweep, "request"), *_symptoms(sweep, "transient")):
+        node = step.node if (step := scenario.planned.get(name)) else sweep.coverage.calls.get(name)
+        mock = scenario.simulation.mocks.get(name, Mock())
+        if node is None or not (kind == "request" or any(chance for _, chance in mock.fails)):
             continue
-        node = step.node
         if node.kind in TASK_KINDS and node.retry is None and node.effect != "once":
             is_safe = name in scenario.simulation.declared or not may_write(node)
-            message = f"`{name}` has no retry, and a single error in it failed {runs} of {sweep.seeds} runs"
+            cause = "failed request" if kind == "request" else "error"
+            message = f"`{name}` has no retry, and a single {cause} in it failed {runs} of {sweep.seeds} runs"
             fix = f"add retry = {{ attempts = 3 }}{'' if is_safe else ', provided that the step is idempotent'}"
             yield Advice("missing_retry", name, message, fix, runs)

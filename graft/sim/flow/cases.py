@@ -63,6 +63,7 @@ def finish_case(world: CaseWorld, expected: Expectation) -> CaseResult:
     result = world.simulate()
     problems = [*_differences(world, expected)]
     problems += [finding.text for finding in result.findings if finding.rule in INTERNAL_RULES]
+    problems += [gap.text for gap in result.coverage.gaps if gap.kind == "limit"]
     problems += [f"invariant violated: {finding.subject}" for finding in result.findings if finding.rule == "at_end"]
     return CaseResult(
         problems=tuple(problems),

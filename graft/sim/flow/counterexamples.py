@@ -91,6 +91,7 @@ def replay_command(
     explore: bool = False,
     tier: str | None = None,
     unattended: bool = False,
+    real: bool = False,
 ) -> str:
     """Return the command that reproduces a run. Faults that found no target are included, as they affect timing."""
     words = ["graft", "sim", flow, *(["--explore"] if explore else ["--seed", str(result.trial.seed)])]
@@ -98,7 +99,7 @@ def replay_command(
         others = sorted(result.trial.only.difference(result.struck))
         variant = [] if result.trial.variant is None else [result.trial.variant.name]
         words += ["--only", ",".join([*variant, *result.struck, *others]) or "none"]
-    words += ["--tier", tier] if tier else []
+    words += ["--real"] if real else ["--tier", tier] if tier else []
     words += ["--unattended"] if unattended else []
     words += ["--members", str(members)] if members else []
     words += ["--faults", ",".join(faults)] if faults else []

@@ -43,7 +43,7 @@ class FlowCoverage:
 
     ran: set[str] = Factory(set)
     real: set[str] = Factory(set)  # the steps whose own code was called
-    retried: set[str] = Factory(set)  # the real steps that were called again after a lost result
+    retried: set[str] = Factory(set)  # the real steps that were repeated in a run that could be judged
     outcomes: set[tuple[str, str, bool]] = Factory(set)  # (step, WHEN or UNTIL, value)
     sizes: set[tuple[str, int]] = Factory(set)  # (map, number of items)
     caught: set[tuple[str, str]] = Factory(set)  # (failed step, catch target)
@@ -51,6 +51,8 @@ class FlowCoverage:
     unchecked_undos: set[str] = Factory(set)  # the undos that a model had to trust
     calls: dict[str, Node] = Factory(dict)  # the steps of async flows, and their undos and checks
     gaps: set[Gap] = Factory(set)  # those that a single run shows
+    mocked: set[str] = Factory(set)  # the functions and commands that could have been real
+    task_faults: set[str] = Factory(set)  # the names of the faults that were injected inside tasks
 
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
@@ -63,6 +65,8 @@ class FlowCoverage:
         self.unchecked_undos |= other.unchecked_undos
         self.calls |= other.calls
         self.gaps |= other.gaps
+        self.mocked |= other.mocked
+        self.task_faults |= other.task_faults
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
         return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)
@@ -80,7 +84,11 @@ class ConditionCoverage:
 
 @frozen
 class CoverageReport:
-    """The coverage of a simulation. Steps are in plan order, and include undos and checks."""
+    """The coverage of a simulation. Steps are in plan order, and include undos and checks.
+
+    `mocked` lists the steps that `--real` would run. `task_faults` holds, for each kind of fault inside tasks, how many
+    of its points were `tried`, out `of` how many.
+    """
 
     ran: tuple[str, ...] = ()
     never_ran: tuple[str, ...] = ()
@@ -88,6 +96,8 @@ class CoverageReport:
     conditions: tuple[ConditionCoverage, ...] = ()
     map_sizes: Mapping[str, tuple[int, ...]] = Factory(dict)
     gaps: tuple[Gap, ...] = ()
+    mocked: tuple[str, ...] = ()
+    task_faults: Mapping[str, Mapping[str, int]] = Factory(dict)
 
     def record(self) -> dict[str, Any]:
         """Return the JSON form."""
@@ -120,6 +130,7 @@ def report_coverage(nodes: Mapping[str, Node], covered: FlowCoverage, other_gaps
         ran=tuple(name for name in nodes if name in covered.ran),
         never_ran=tuple(name for name in nodes if name not in covered.ran),
         real=tuple(sorted(covered.real)),
+        mocked=tuple(sorted(covered.mocked)),
         conditions=conditions,
         map_sizes=sizes,
         gaps=(*_step_gaps(nodes, covered), *_condition_gaps(nodes, covered), *_catch_gaps(nodes, covered), *other_gaps),

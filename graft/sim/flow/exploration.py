@@ -15,15 +15,16 @@ from typing import Final
 from attrs import frozen
 
 from graft.errors import UsageError
-from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, Mock, fault_kinds
+from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, TASK_FAULTS, Mock, fault_kinds
 from graft.sim.faults import Fault
-from graft.sim.flow.faults import DURATIONS, MS, OPERATIONS, PERMANENT, STEP_FAULTS, RunProfile
+from graft.sim.flow.faults import DURATIONS, MS, OPERATIONS, STEP_FAULTS, RunProfile
 from graft.sim.flow.steps import known_name, step_name
 from graft.sim.flow.sweep import Coverage, FlowSimulator, open_trial_runner
+from graft.sim.flow.task_faults import PERMANENT, named_faults
 from graft.sim.flow.variants import Variant
 from graft.sim.flow.world import FlowResult, FlowTrial
 
-KINDS: Final = ("crash", "step_error", LOST_REPLY, NO_ANSWER)
+KINDS: Final = ("crash", "step_error", LOST_REPLY, NO_ANSWER, *TASK_FAULTS)
 """The fault kinds that can be enumerated. The others have arbitrary durations or shapes."""
 
 MAX_STEPS: Final = 10  # pairs are skipped above this, where there are already thousands
@@ -57,7 +58,8 @@ def _paths(simulator: FlowSimulator) -> Iterator[_Path]:
             continue
         explored |= steps
         ranks = {fault.name: rank for rank, fault in enumerate(points)} if len(profile.steps) <= MAX_STEPS else {}
-        yield _Path(variant, points + _operation_crashes(simulator, profile), ranks)
+        inside = [point.fault for point in profile.task_points if point.fault.kind in simulator.kinds]
+        yield _Path(variant, points + inside + _operation_crashes(simulator, profile), ranks)
 
 
 def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) -> Generator[FlowResult]:
@@ -160,6 +162,8 @@ def _failure(path: str, kind: str) -> Fault:
 
 
 def _parse_fault(name: str, members: Iterable[str]) -> Fault:
+    for fault in named_faults([name]):
+        return fault
     path, colon, kind = name.rpartition(":")
     if path and kind:
         return _failure(path, kind)

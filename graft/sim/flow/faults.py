@@ -12,16 +12,16 @@ from typing import Any, Final, Protocol
 
 from attrs import frozen
 
-from graft.plan.sim_settings import FREEZE, FULL_TIER_FAULTS, LOST_REPLY, NO_ANSWER
+from graft.plan.sim_settings import FREEZE, FULL_TIER_FAULTS, LOST_REPLY, NO_ANSWER, RUN_FAULTS, TASK_FAULTS
 from graft.sim.faults import Fault, Undo
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.steps import PREEMPTION, MockWorker
+from graft.sim.flow.task_faults import PERMANENT, TaskPoint
 from graft.sim.network import PARTITION_SHAPES, RELIABLE, Rates
 from graft.sim.rng import SplitMix, stream
 
 MS: Final = 1000
-PERMANENT: Final = 1000  # a failure count that outlasts any retry policy
 
 DURATIONS: Final[dict[str, tuple[int, int]]] = {
     "crash": (50, 2_000),
@@ -68,6 +68,7 @@ class RunProfile:
         prompted: The paths of the steps that waited for an answer.
         operation_counts: The number of writes, sends and applies, by member and operation.
         jobs: The paths of the steps that ran on an external executor.
+        task_points: The ways to disturb its real tasks, if it had no such fault itself.
     """
 
     point_count: int
@@ -75,6 +76,7 @@ class RunProfile:
     prompted: tuple[str, ...]
     operation_counts: Mapping[tuple[str, str], int]
     jobs: tuple[str, ...] = ()
+    task_points: tuple[TaskPoint, ...] = ()
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:
@@ -104,6 +106,8 @@ def _draw_some(
 
 
 def _is_possible(kind: str, course: RunProfile) -> bool:
+    if kind in TASK_FAULTS or kind in RUN_FAULTS:  # these are taken in turn
+        return False
     if kind in JOB_FAULTS:
         return bool(course.jobs)
     return bool(course.steps) if kind in STEP_FAULTS else bool(course.prompted) if kind == NO_ANSWER else True

@@ -14,6 +14,7 @@ from graft.engine.commands import Command
 from graft.engine.driver.environment import Capacity
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import Order
+from graft.errors import UsageError
 from graft.ids import StepKey
 from graft.interfaces import Clock
 from graft.plan.actions import WaitAction
@@ -39,7 +40,16 @@ class AttemptHost(Protocol):
         """Report the outcome of an attempt."""
 
     def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
-        """Call a step's real function from `base`, or the task for its closure. Return False if this tier cannot."""
+        """Run a step's real code from `base`, or the task for its closure. Return False if this tier cannot."""
+
+
+class NotSimulated(UsageError):
+    """Raised if the real code at `path` cannot run in the sandbox. `remedy` says how it could."""
+
+    def __init__(self, path: str, reason: str, remedy: str) -> None:
+        hint = f"{remedy}\nremove `real = true` to mock the step"
+        super().__init__(f"`{path}` cannot be simulated: {reason}", hint=hint)
+        self.path, self.reason, self.remedy = path, reason, remedy
 
 
 class FlowMember(AttemptHost, Protocol):

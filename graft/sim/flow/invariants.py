@@ -38,7 +38,7 @@ from graft.sim.flow.operands import abbreviate, measure_call, measure_calls, ope
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import EffectLedger, SideEffect, known_name
 from graft.sim.flow.vacuity import CALLED, CONTENDED, explain_no_effects, witnesses
-from graft.statuses import ANSWERS, STATUSES
+from graft.statuses import ANSWERS, BAD, STATUSES
 
 _PRECEDENCE: Final = sorted(STATUSES, key=lambda status: status == "succeeded")
 """The status of a step with several instances is the first of these that any of them has."""
@@ -46,7 +46,11 @@ _PRECEDENCE: Final = sorted(STATUSES, key=lambda status: status == "succeeded")
 RULES: Final[dict[str, str]] = {
     "repeated": "a step took effect twice but is not declared idempotent",
     "once": 'a step with `effect = "once"` took effect twice',
-    "not_idempotent": "a retry of a task with `real = true` changed its files, databases or services, or raised",
+    "not_idempotent": "after a crash of a real task, its retries fail, or leave other files, rows or requests",
+    "failed_request": "after a failed request of a real task, its retries fail, or the run succeeds without its work",
+    "duplicate_run": "a second run with the same params changed files, rows or services",
+    "overlapping_runs": "overlapping runs left a state that they cannot leave one after the other",
+    "assertion": "an assertion failed in the teardown of `[sim] setup`",
     "left_behind": "a failed run was compensated, except for a step without an `undo`",
     "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
     "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
@@ -109,6 +113,15 @@ class StepMeasures:
         """The names of all steps that have had a status, including timers, waits and sub-flows."""
         return {name for _, name in self._statuses}.union(self.started_tasks)
 
+    def unsuccessful(self) -> set[tuple[str, str]]:
+        """Return the steps that failed, by path, and those that were cancelled, by name, each with its status."""
+        return {
+            (name if status == "cancelled" else path, status)
+            for (_, name), statuses in self._statuses.items()
+            for path, status in statuses.items()
+            if status in BAD or status == "cancelled"
+        }
+
     def count(self, step: str) -> int:
         return self._ledger.count(step) + sum(name == step for _, name in self._answers)
 
@@ -165,6 +178,7 @@ class Finding:
         line: The length of the trace when the violation was detected.
         values: The operands of a violated invariant, as pairs of source text and abbreviated JSON.
         location: The source line of the step, if an async flow has called it.
+        suspects: The steps that may have caused it, if there are several. A finding about one of them explains it.
     """
 
     rule: str
@@ -174,6 +188,7 @@ class Finding:
     line: int = 0
     values: tuple[tuple[str, str], ...] = ()
     location: str = ""
+    suspects: tuple[str, ...] = ()
 
     @property
     def key(self) -> tuple[str, str]:
@@ -212,6 +227,10 @@ def has_lasting_effect(node: Node) -> bool:
     """Return whether a step certainly has a lasting side effect."""
     is_request = isinstance(node.action, HttpAction) and node.action.method in CREATING
     return node.effect != "pure" and (is_request or node.undo is not None or node.effect == "once")
+
+
+def _is_idempotent_request(node: Node) -> bool:
+    return isinstance(node.action, HttpAction) and node.action.method not in CREATING
 
 
 def key_template(step: str) -> str:
@@ -313,7 +332,7 @@ class InvariantChecker:
                 ),
                 effect.path,
             )
-        elif has_lasting_effect(node) and not effect.is_declared:
+        elif has_lasting_effect(node) and not (effect.is_declared or effect.is_real or _is_idempotent_request(node)):
             self.add(
                 Finding(
                     "repeated",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, frozen
+from msgspec.structs import replace
 
 from graft.engine.commands import StartRun
 from graft.ids import HOOK_MARK
@@ -40,6 +42,11 @@ class SimulatedRun:
     @property
     def is_finished(self) -> bool:
         return self.status in FINAL
+
+
+def duplicate(starts: Sequence[RunStart]) -> RunStart:
+    """Return a further run with the params of the first."""
+    return RunStart(replace(starts[0].command, run_id=run_id(len(starts) + 1)), starts[0].params)
 
 
 def run_id(number: int) -> str:

@@ -16,12 +16,12 @@ from graft.engine.driver.state.evaluation import redact_key
 from graft.engine.graph import PlanGraph
 from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
-from graft.expressions.trees import walk
+from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
-from graft.plan.sim_settings import RunSpec, Simulation
+from graft.plan.sim_settings import STATE_VARIABLES, FlowInvariant, RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
-from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, bootstrap_cluster
+from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import PlannedStep, planned_steps
@@ -104,11 +104,24 @@ def prepare_scenario(
     program = _load_program(founded, simulation, shapes, program) if any(map(is_async, plan.blocks)) else None
     if program is not None and is_async(plan.root):
         simulation = evolve(simulation, params={**program.example_params(plan.root), **simulation.params})
+    unchecked = [] if simulation.has_real_steps and founded.setup.tier is not HeapTier else state_invariants(simulation)
+    if unchecked:
+        simulation = evolve(
+            simulation, invariants=tuple(rule for rule in simulation.invariants if rule not in unchecked)
+        )
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
     planned = planned_steps(plan)
     slow_us = slow_latencies_us(plan, simulation, planned)
     scenario = Scenario(founded, simulation, planned, usage, starts, models, program=program, shapes=shapes)
-    return evolve(scenario, gated=gated_steps(planned), slow_us=slow_us)
+    gaps = [
+        Gap("invariant", rule.text, f"the invariant needs real tasks: {rule.text}", "use --real") for rule in unchecked
+    ]
+    return evolve(scenario, gated=gated_steps(planned), slow_us=slow_us, unchecked=tuple(gaps))
+
+
+def state_invariants(simulation: Simulation) -> list[FlowInvariant]:
+    """Return the invariants that read what real tasks have written."""
+    return [rule for rule in simulation.invariants if not free_vars(rule.tree).isdisjoint(STATE_VARIABLES)]
 
 
 def _typed_usage(plan: Plan, simulation: Simulation) -> dict[str, ValueUsage]:

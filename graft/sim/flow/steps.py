@@ -223,6 +223,7 @@ class SideEffect:
     undoes: str
     node: Node = field(eq=False, repr=False)
     is_declared: bool
+    is_real: bool = False
 
 
 class EffectLedger:
@@ -327,6 +328,7 @@ class MockWorker:
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
+        self.unrunnable: Container[str] = ()  # the steps that are mocked because their real code cannot run
         self.varied = VariedResults()
         self.slow_us: Mapping[str, int] = {}  # see `scenarios.slow_latencies_us`
         self._slowed = set[tuple[str, str]]()  # each run has one slow attempt per step name
@@ -371,9 +373,11 @@ class MockWorker:
         mock = self._simulation.mocks.get(name, Mock())
         if (outcome := self.call(attempt)) is not None:
             attempt.outcome, has_effect = outcome, outcome.status == "succeeded"
-        is_called = mock.real and has_effect and node.kind == "python"
-        if not (is_called and self._call_real(attempt)):
+        if not (has_effect and self.is_real(name, node) and self._call_real(attempt)):
             self._simulate(attempt, mock, has_effect=has_effect)
+
+    def is_real(self, name: str, node: Node) -> bool:
+        return self._simulation.is_real(name, node.kind) and name not in self.unrunnable
 
     def _call_real(self, attempt: MockAttempt) -> bool:
         assignment, base = attempt.assignment, Path(self._simulation.base)
@@ -396,7 +400,8 @@ class MockWorker:
     def _validate(self, attempt: MockAttempt) -> None:
         """Run a param's validator if any code is real, and otherwise pass the param through. No error is injected."""
         self.observer.attempt_started(attempt)
-        is_real, base = any(mock.real for mock in self._simulation.mocks.values()), Path(self._simulation.base)
+        is_real = self._simulation.has_real_steps and attempt.name not in self.unrunnable
+        base = Path(self._simulation.base)
         if (outcome := self.call(attempt)) is not None:
             self.cluster.after(CACHE_HIT_US, self.finish, attempt, outcome)
         elif not (is_real and attempt.process.call(attempt.assignment, base, partial(self.finish, attempt))):
@@ -404,7 +409,7 @@ class MockWorker:
             self.cluster.after(CACHE_HIT_US, self.finish, attempt, Outcome("succeeded", msgspec.json.encode(value)))
 
     def _called(self, attempt: MockAttempt, outcome: Outcome) -> None:
-        """Handle the return of a real function, which took effect if it succeeded."""
+        """Handle the end of a real function or command, which took effect if it succeeded."""
         self.called.add(attempt.name)
         if outcome.status == "succeeded":
             self._take_effect(attempt)
@@ -418,7 +423,7 @@ class MockWorker:
         duration_us = self._latency(mock, attempt, rng, node.timeout_ms)
         effect_us = duration_us * rng.between(300, 950) // 1000
         limit = None if node.timeout_ms is None else node.timeout_ms * 1000
-        if limit is not None and limit < duration_us:
+        if limit is not None and (limit < duration_us or attempt.error == "timeout"):
             attempt.error, duration_us = "timeout", limit
         if has_effect and (effect_us < duration_us or attempt.outcome is not None):
             self.cluster.after(effect_us if attempt.outcome is None else 0, self._take_effect, attempt)
@@ -486,12 +491,10 @@ class MockWorker:
         if not assignment.is_check:
             if not self._apply_effect(attempt):
                 return
-            key, member, node = assignment.idempotency_key, attempt.process.id, assignment.node
-            is_declared = self.shape(attempt.name, node).is_declared
+            key, undoes, node = assignment.idempotency_key, assignment.undoes_key, assignment.node
+            flags = self.shape(attempt.name, node).is_declared, attempt.name in self.called
             self.effects.all.append(
-                SideEffect(
-                    assignment.run_id, attempt.name, attempt.path, key, member, assignment.undoes_key, node, is_declared
-                )
+                SideEffect(assignment.run_id, attempt.name, attempt.path, key, attempt.process.id, undoes, node, *flags)
             )
         self.observer.took_effect(attempt)
 

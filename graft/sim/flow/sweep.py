@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import signal
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import islice
@@ -14,15 +14,20 @@ from typing import TYPE_CHECKING, Final
 from attrs import Factory, define, evolve, frozen
 
 from graft.errors import UsageError
+from graft.formatting import counted
 from graft.plan import Plan, hooks
 from graft.plan.sim_settings import (
+    DUPLICATE_RUN,
     FAULT_CLASSES,
     FAULTS,
     FREEZE,
     FULL_TIER_FAULTS,
     LOST_REPLY,
+    OVERLAPPING_RUNS,
     REGION_FAULTS,
+    RUN_FAULTS,
     SLOW,
+    TASK_FAULTS,
     VARIED,
     Mock,
     Simulation,
@@ -42,41 +47,11 @@ from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.regions import with_regions
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, step_name, task_name
+from graft.sim.flow.task_faults import END, TASK_FAULT_NOUNS, TaskPoint, named_faults, sampling_ranks, step_error
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
-
-LOSING_SEEDS: Final = (1, 2)  # modulo 4: one with varied mock values and one without
-
-
-def with_lost_result(trial: FlowTrial, simulation: Simulation, profile: RunProfile, kinds: Sequence[str]) -> FlowTrial:
-    """Lose the result of one real step in half of the seeds, taking the steps in turn. Chance alone may skip some."""
-    if trial.seed % 4 not in LOSING_SEEDS or not simulation.real_steps or LOST_REPLY not in kinds:
-        return trial
-    cycle, index = divmod(trial.seed // 4, len(simulation.real_steps))
-    name = simulation.real_steps[index]
-    paths = [path for path in profile.steps if known_name(path, simulation.results) == name] or [name]
-    fault = Fault(LOST_REPLY, name=str(len(trial.faults) + 1), step=paths[cycle % len(paths)], times=1)
-    return evolve(trial, faults=(*trial.faults, fault))
-
-
-def real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
-    """Yield the real steps and apps whose idempotency was not tested."""
-    for name in filter(covered.ran.__contains__, scenario.simulation.real_steps):
-        node = planned.node if (planned := scenario.planned.get(name)) else covered.calls.get(name)
-        can_repeat = node is not None and node.effect != "once"
-        if name not in covered.real:
-            yield Gap("real", name, f"`{name}` was mocked despite real = true", "the core tier never calls tasks")
-        elif can_repeat and name not in covered.retried:
-            text = f"`{name}` was never repeated, so its idempotency is untested"
-            yield Gap("real", name, text, "run more seeds, with the fault `lost_reply`")
-    environment = scenario.simulation.environment
-    if covered.real and not environment.snapshot:
-        for app in dict.fromkeys(route.app for route in environment.routes if route.app):
-            hint = "return it from a [sim] snapshot function, or {} if the app has none"
-            yield Gap("real", app, f"the in-memory state of the app `{app}` was not compared", hint)
-
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ProcessPoolExecutor
@@ -90,6 +65,9 @@ MEMBERS = "abcdefg"
 _ATTEMPT: Final = re.compile(r"(.+)#([1-9][0-9]{0,8})")
 MAX_ROUNDS: Final = 100  # of calls; an async flow that makes more without faults is considered endless
 EXTRA_ROUNDS: Final = 20  # all that an endless flow gets; others get twice their usual number, and these
+CYCLE: Final = 4  # seeds, of which all but the last disturb a real task
+OVERLAPS: Final = 16  # trials with overlapping runs, among those that disturb each point once
+MAX_PROBES: Final = 10  # steps that fail in turn, to find the effects of undos and error handlers
 BLOCK = 20
 AHEAD = 2  # queued blocks per process
 
@@ -111,7 +89,7 @@ class FlowSimulator:
     @classmethod
     def of(cls, plan: Plan, simulation: Simulation, tier: Callable[[], Tier] = HeapTier) -> FlowSimulator:
         """Prepare a flow and run its baseline. Raises `UsageError` if it cannot be simulated."""
-        if not simulation.real_steps:  # only real code needs validated params
+        if not simulation.has_real_steps:  # only real code needs validated params
             plan = without_validators(plan)
         if not 1 <= simulation.members <= len(MEMBERS):
             raise UsageError(f"expected 1 to {len(MEMBERS)} simulated members, got {simulation.members}")
@@ -125,7 +103,7 @@ class FlowSimulator:
             if tier is not HeapTier and REGION_FAULTS.keys() & fault_kinds(name):
                 raise UsageError(f"the full tier does not support the fault `{name}`", hint="use `--tier core`")
         chosen = tuple(kind for name in simulation.faults for kind in fault_kinds(name) if kind in kinds)
-        chosen = chosen or tuple(kind for kind in kinds if kind not in REGION_FAULTS)
+        chosen = chosen or tuple(kind for kind in kinds if kind not in REGION_FAULTS and kind not in RUN_FAULTS)
         setup = with_regions(ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier), chosen)
         slots = max(dict(setup.slots)["*"], -(-simulation.min_slots // simulation.members))
         setup = evolve(setup, slots=(("*", slots),))
@@ -133,6 +111,10 @@ class FlowSimulator:
             setup = evolve(setup, executors=("*",))
         scene = prepare_scenario(plan, simulation, setup)
         freezes = FREEZE in simulation.faults or any(step.node.effect == "once" for step in scene.planned.values())
+        if scene.program is not None:
+            scene = evolve(scene, max_rounds=MAX_ROUNDS, checks_replay=True)
+        if simulation.has_real_steps:  # this also completes the imports, which change what can be observed
+            scene = evolve(scene, mocked=run_baseline(scene).trial.mocked)
         if scene.program is not None:
             return cls._of_async(scene, chosen, freezes=freezes)
         return cls(scene, tuple(kind for kind in chosen if freezes or kind != FREEZE), run_baseline(scene))
@@ -144,8 +126,8 @@ class FlowSimulator:
 
         program = scene.program
         assert program is not None
-        scene, cluster = evolve(scene, max_rounds=MAX_ROUNDS, checks_replay=True), scene.cluster
-        if not scene.simulation.real_steps:  # the core tier is faster, and takes the same course
+        cluster = scene.cluster
+        if not scene.simulation.has_real_steps:  # the core tier is faster, and takes the same course
             cluster = evolve(cluster, setup=evolve(cluster.setup, tier=HeapTier))
         probe = run_baseline(evolve(scene, cluster=cluster))
         is_endless = probe.status == "running" and not probe.findings
@@ -169,20 +151,60 @@ class FlowSimulator:
         """The alternative mock values. Trials carry their variant, so pool workers never search."""
         return Variants(self.scenario, self.baseline)
 
+    @cached_property
+    def task_trials(self) -> list[FlowTrial]:
+        """One trial for each way to disturb a real task, in the order in which seeds take them."""
+        if not self.baseline.coverage.real:
+            return []
+        points, trials = list[TaskPoint](), dict[str, FlowTrial]()
+        for trial, profile in self._courses():
+            known = {point.site for point in points}
+            for fault, site in profile.task_points:
+                is_chosen = fault.kind in self.kinds or (fault.operation == END and LOST_REPLY in self.kinds)
+                if is_chosen and site not in known and fault.name not in trials:
+                    points.append(TaskPoint(fault, site))
+                    trials[fault.name] = _with_faults(trial, [fault])
+        ranks = sampling_ranks(points)
+        repeats = [kind for kind in (DUPLICATE_RUN, *[OVERLAPPING_RUNS] * OVERLAPS) if kind in self.kinds]
+        whole_runs = [_with_faults(self.baseline.trial, named_faults([kind])) for kind in repeats]
+        return whole_runs + [trials[name] for name in sorted(trials, key=ranks.__getitem__)]
+
+    def _courses(self) -> Iterator[tuple[FlowTrial, RunProfile]]:
+        """Yield the baseline, and the runs that may reach other tasks: the variants, and those with a failed step."""
+        yield self.baseline.trial, self.profile
+        for run in self.variants.runs.values():
+            yield evolve(self.baseline.trial, variant=run.variant), run.profile
+        nodes = [step.node for step in self.scenario.planned.values()]
+        if "step_error" in self.kinds and (self.scenario.program or any(node.undo or node.catch for node in nodes)):
+            paths = {known_name(path, self.scenario.simulation.results): path for path in self.profile.steps}
+            for path in list(paths.values())[::-1][:MAX_PROBES]:
+                result = run_trial(self.scenario, _with_faults(self.baseline.trial, [step_error(path)]))
+                yield result.trial, result.course
+
+    @property
+    def seeds_for_tasks(self) -> int:
+        """The number of seeds that try all `task_trials`."""
+        return -(-len(self.task_trials) * CYCLE // (CYCLE - 1))
+
     def run_seed(self, seed: int, only: frozenset[str] | None = None) -> FlowResult:
         """Run one seed, optionally restricted to the faults and the variant named in `only`."""
         return self.replay(self.trial(seed, only))
 
     def trial(self, seed: int, only: frozenset[str] | None = None) -> FlowTrial:
+        """Return the trial of a seed. Faults inside tasks come alone at first, and then with the seed's own."""
         run = self.variants.for_seed(seed) if only is None else self.variants.named(only)
-        if run is None:
-            return self._draw(seed, self.profile, only)
-        faults = None if only is None else only - {run.variant.name}
-        return evolve(self._draw(seed, run.profile, faults), variant=run.variant)
-
-    def _draw(self, seed: int, profile: RunProfile, only: frozenset[str] | None) -> FlowTrial:
-        trial = draw_trial(seed, profile, self.kinds, only)
-        return with_lost_result(trial, self.scenario.simulation, profile, self.kinds)
+        trial = draw_trial(seed, self.profile if run is None else run.profile, self.kinds, only)
+        if run is not None:
+            trial = evolve(trial, only=None if only is None else only - {run.variant.name}, variant=run.variant)
+        if only is not None:
+            return _with_faults(trial, named_faults(only))
+        if seed % CYCLE == CYCLE - 1 or not self.task_trials:
+            return trial
+        passes, index = divmod(seed - seed // CYCLE, len(self.task_trials))
+        alone = self.task_trials[index]
+        if alone.names[0] in RUN_FAULTS:
+            return evolve(alone, seed=seed)
+        return _with_faults(trial, alone.faults) if passes else evolve(alone, drawn_from=seed)
 
     def has_fault(self, trial: FlowTrial, name: str) -> bool:
         """Return whether the trial has the named fault, variant or mock failure, such as `charge#2`."""
@@ -216,14 +238,17 @@ class FlowSimulator:
             name for name in dict.fromkeys(map(step_name, baseline.course.steps)) if is_unconstrained(results.get(name))
         ]
         unknown = unknown if self.scenario.program is None else list(self.scenario.program.untyped)
-        advice = f"set their results: {mock_table(unknown[0] if unknown else 'STEP')} returns = …"
+        advice = f"its steps are mocked; set their results: {mock_table(unknown[0] if unknown else 'STEP')} returns = …"
         if baseline.coverage.real and re.match(r"python\.TypeError: (argument|cannot restore) ", baseline.error):
             advice += f"; a value such as a DataFrame must come from a real task: {mock_table('STEP')} real = true"
+        elif baseline.coverage.real:
+            advice = "give real tasks their input with [sim] params or setup, or mock the step: "
+            advice += f"{mock_table('STEP')} real = false"
         if " in `params." in baseline.error:
             advice = "set the params: [sim] params = { NAME = … }"
         raise UsageError(
             f"the run fails even without faults: {baseline.error}",
-            hint=f"its steps are mocked; {advice}\n  `graft sim FLOW --seed 0 --only none` shows the trace",
+            hint=f"{advice}\n  `graft sim FLOW --seed 0 --only none` shows the trace",
         )
 
     def coverage_gaps(self, *sweeps: FlowSweep) -> list[str]:
@@ -271,13 +296,23 @@ class FlowSimulator:
         gaps += self.variants.gaps(covered)
         declared = self.scenario.cluster.graph.plan.hooks  # a simulated flow has no history, and so no anomalies
         nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
-        gaps += real_step_gaps(self.scenario, covered)
+        gaps += _real_step_gaps(self.scenario, covered)
         gaps += sorted(covered.gaps, key=lambda gap: gap.text)
         if self._has_untested_end():
             text = f"the flow did not end in {MAX_ROUNDS} rounds of calls, so runs stopped without their final checks"
             gaps.append(Gap("endless", "", text, "if it should end, set results or params in [sim] that end it sooner"))
         nodes = dict(sorted(covered.calls.items())) | nodes
-        return report_coverage(nodes, covered, gaps)
+        counts = self._task_fault_counts(covered)
+        for kind, count in counts.items():
+            if untried := count["of"] - count["tried"]:
+                text = f"{untried} of {counted(count['of'], TASK_FAULT_NOUNS[kind])} in real tasks"
+                gaps.append(Gap("real", kind, text, f"use --seeds {self.seeds_for_tasks} to try them all"))
+        return evolve(report_coverage(nodes, covered, gaps), task_faults=counts)
+
+    def _task_fault_counts(self, covered: FlowCoverage) -> dict[str, dict[str, int]]:
+        faults = [trial.faults[-1] for trial in self.task_trials]
+        names = {kind: {fault.name for fault in faults if fault.kind == kind} for kind in TASK_FAULTS}
+        return {kind: {"tried": len(own & covered.task_faults), "of": len(own)} for kind, own in names.items() if own}
 
     def reproduce(self, trial: FlowTrial, finding: Finding, *, is_short: bool = True) -> tuple[FlowResult, Finding]:
         """Reproduce a finding with its trace, shrunk if `is_short`. Raises `UsageError` if it does not recur."""
@@ -289,7 +324,8 @@ class FlowSimulator:
                 return result, other
         raise UsageError(
             f"seed {trial.seed} is not reproducible",
-            hint="Python models must not use the clock, random numbers or class-level state",
+            hint="Python models must not use the clock, random numbers or class-level state, and real tasks must not "
+            "depend on the timing of threads or processes",
         )
 
     def shrink(self, result: FlowResult, finding: Finding) -> FlowResult:
@@ -297,6 +333,23 @@ class FlowSimulator:
         shrinker = Shrinker(result, self.replay, lambda run: any(other.key == finding.key for other in run.findings))
         shrinker.remove_faults(lambda best: best.struck, lambda best, names: evolve(best.trial, only=frozenset(names)))
         return shrinker.best
+
+
+def _with_faults(trial: FlowTrial, faults: Iterable[Fault]) -> FlowTrial:
+    trial = evolve(trial, faults=(*trial.faults, *(added := tuple(faults))))
+    return trial if trial.only is None else evolve(trial, only=trial.only.union(fault.name for fault in added))
+
+
+def _real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
+    """Yield the real steps whose idempotency was not tested."""
+    for name in sorted(covered.real | covered.ran.intersection(scenario.simulation.real_steps)):
+        node = planned.node if (planned := scenario.planned.get(name)) else covered.calls.get(name)
+        can_repeat = node is not None and node.effect != "once" and not name.endswith("/check")
+        if name not in covered.real:
+            yield Gap("real", name, f"`{name}` was mocked despite real = true", "the core tier never calls tasks")
+        elif can_repeat and name not in covered.retried:
+            text = f"`{name}` was never repeated in a comparable run, so its idempotency is untested"
+            yield Gap("real", name, text, "run more seeds, with the fault `task_crash`")
 
 
 @define
@@ -360,6 +413,8 @@ class FlowSweep:
             self.first_with.setdefault(symptom, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
+            if any((finding.rule, suspect) in self.findings for suspect in finding.suspects):
+                continue
             if (known := self.findings.get(finding.key)) is not None:
                 known.runs += 1
                 if known.first.variant is not None and result.trial.variant is None:  # the variant is not the cause

@@ -79,7 +79,9 @@ def mock_inputs(scenario: Scenario) -> dict[str, MockInput]:
     simulation, inputs = scenario.simulation, dict[str, MockInput]()
     for name, step in scenario.planned.items():
         action, mock = step.node.action, simulation.mocks.get(name, Mock())
-        if name not in scenario.usage or mock.returns is not None or mock.model or mock.real or mock.recorded:
+        if name not in scenario.usage or mock.returns is not None or mock.model or mock.recorded:
+            continue
+        if simulation.is_real(name, step.node.kind) and all(gap.subject != name for gap in scenario.mocked):
             continue
         type_, usage = simulation.results.get(name, "any"), scenario.usage[name]
         if isinstance(action, WaitAction) and not action.signal:

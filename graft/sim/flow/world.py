@@ -6,13 +6,13 @@ import logging
 import math
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from attrs import Factory, field, frozen
+from attrs import Factory, evolve, field, frozen
 
 from graft.engine import Applied, Happened, invariants
 from graft.engine.driver.state.reasons import display_title
@@ -24,21 +24,33 @@ from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import FailAction
 from graft.plan.calls import FUNCTION_NAME
-from graft.plan.sim_settings import FORCED_FAILOVER, LOST_REPLY, NO_ANSWER, REGION_FAULTS, Mock, Simulation
+from graft.plan.sim_settings import (
+    DUPLICATE_RUN,
+    FORCED_FAILOVER,
+    LOST_REPLY,
+    NO_ANSWER,
+    REAL_KINDS,
+    REGION_FAULTS,
+    RUN_FAULTS,
+    STATE_VARIABLES,
+    Mock,
+    Simulation,
+)
+from graft.plan.validators import is_validator
 from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
-from graft.sim.flow.cluster import BootstrappedCluster, FlowCluster
+from graft.sim.flow.cluster import MAX_EVENTS, BootstrappedCluster, FlowCluster
 from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, Gap, sibling
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
-from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps
+from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps, NotSimulated
 from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
 from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.mock_values import ValueUsage
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
-from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run
+from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run, duplicate
 from graft.sim.flow.steps import (
     ERRORS,
     PREEMPTION,
@@ -49,6 +61,7 @@ from graft.sim.flow.steps import (
     known_name,
     task_name,
 )
+from graft.sim.flow.task_faults import TaskPoint
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -72,7 +85,7 @@ class CoverageRecorder:
 
     def __init__(self, planned: Mapping[str, PlannedStep]) -> None:
         self._planned = planned
-        self._covered = FlowCoverage()
+        self.covered = FlowCoverage()
         self._failed = set[str]()
 
     def step_changed(self, process: FlowMember, key: StepKey, path: str, status: str, reason: str) -> None:
@@ -83,33 +96,30 @@ class CoverageRecorder:
         if status in BAD and not level:
             self._failed.add(name)
         if status == "skipped" and reason.startswith(WHEN_FALSE):
-            self._covered.outcomes.add((name, WHEN, False))
+            self.covered.outcomes.add((name, WHEN, False))
         elif status in _STARTED or (status == "failed" and isinstance(node.action, FailAction)):
             self._record_start(name, node, level)
             if node.layer(level) == "map":
                 self._record_size(process, key, name)
             elif node.layer(level) == "loop" and status == "succeeded":
-                self._covered.outcomes.add((name, UNTIL, True))
+                self.covered.outcomes.add((name, UNTIL, True))
             elif node.repeat is not None and node.layer(level) is None and key[2] > 0:
-                self._covered.outcomes.add((name, UNTIL, False))
+                self.covered.outcomes.add((name, UNTIL, False))
 
     def _record_start(self, name: str, node: Node, level: int) -> None:
         if node.when is not None:
-            self._covered.outcomes.add((name, WHEN, True))
+            self.covered.outcomes.add((name, WHEN, True))
         if node.layer(level) is None and not node.action.is_task:  # a task counts once a worker starts it
-            self._covered.ran.add(name)
+            self.covered.ran.add(name)
 
     def _record_size(self, process: FlowMember, key: StepKey, name: str) -> None:
         values = process.orchestrator.values
         if (step := values.step(*key)) is not None and step.child != NONE:
-            self._covered.sizes.add((name, values.scope(key[0], step.child).total))
-
-    def add_retried(self, names: Iterable[str]) -> None:
-        self._covered.retried.update(names)
+            self.covered.sizes.add((name, values.scope(key[0], step.child).total))
 
     def finish(self, tasks: Iterable[str], real: Iterable[str]) -> FlowCoverage:
         """Return the coverage, given the tasks that started and those that ran real code."""
-        covered = self._covered
+        covered = self.covered
         covered.ran.update(tasks)
         covered.real.update(real)
         for name in sorted(self._failed):
@@ -137,6 +147,9 @@ class Scenario:
     max_rounds: float = math.inf  # of calls, after which they count as endless and the simulation stops
     racers: tuple[str, ...] = ()  # the steps that the odd seeds slow down, in turn
     checks_replay: bool = False  # they are replayed and varied, which a unit test does not do
+    mocked: tuple[Gap, ...] = ()  # the steps whose real code cannot run
+    unchecked: tuple[Gap, ...] = ()  # the invariants that need real tasks
+    references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
 
 
 @frozen
@@ -147,6 +160,8 @@ class FlowTrial:
     faults: tuple[Fault, ...] = ()
     only: frozenset[str] | None = None
     variant: Variant | None = None  # None for the default mock values
+    mocked: tuple[Gap, ...] = ()  # further steps whose real code cannot run, which only this trial reaches
+    drawn_from: int | None = None  # the seed that stands for it in a sweep, if that is not `seed`
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -257,14 +272,21 @@ class FlowWorld:
             simulation, scenario.planned, self.steps.effects, world, scenario.programs, facts, line
         )
         self.fired, self.injected = Counter[str](), list[str]()
-        self.runs = [SimulatedRun(start) for start in (trial.variant or scenario).starts]
+        self.steps.unrunnable = {gap.subject for gap in (*scenario.mocked, *trial.mocked)}
+        self.run_fault = next((name for name in trial.names if name in RUN_FAULTS and trial.takes(name)), "")
+        self.runs = list(map(SimulatedRun, self._starts()))
+        self.takes_turns = self.run_fault == DUPLICATE_RUN  # each run starts when the previous one has finished
+        self._has_several_runs = len(self.runs) > 1
+        self.task_points: tuple[TaskPoint, ...] = ()
+        self.read_state: Callable[[str], Any] = lambda name: {}  # see `STATE_VARIABLES`
         self.prompted: list[str] = []
         self._failed = set[str]()  # steps whose failure is already in the trace
         self._jobs: dict[str, None] = {}  # the paths of external steps
         self._backing_off = set[str]()
         self._reason = ""  # the last run status reason in the trace
         self._coverage = CoverageRecorder(scenario.planned)
-        self._symptoms = SymptomLog(scenario.gated)
+        self.covered = self._coverage.covered
+        self.symptoms = SymptomLog(scenario.gated)
         self._regions = RegionFaults(self)
         self.point_count = 0
         self.started_us = founded.at_us
@@ -282,10 +304,18 @@ class FlowWorld:
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
         self._operations = Counter[tuple[str, str]]()
         for fault in trial.faults:
+            if fault.step or fault.kind in RUN_FAULTS:
+                continue
             if fault.operation:
                 self._before[fault.member, fault.operation] = fault
-            elif trial.takes(fault.name) and not fault.step:
+            elif trial.takes(fault.name):
                 self._faults[fault.point].append(fault)
+
+    def _starts(self) -> Sequence[RunStart]:
+        starts = (self.trial.variant or self.scenario).starts
+        if self.run_fault == DUPLICATE_RUN or (self.run_fault and len(starts) == 1):
+            starts = (*starts, duplicate(starts))
+        return [evolve(start, after_us=0) for start in starts] if self.run_fault else starts
 
     @property
     def latest(self) -> SimulatedRun:
@@ -367,7 +397,7 @@ class FlowWorld:
             return "", ""  # the operator has fixed the cause
         disabled = {kind for kind, chance in self._mock(path).fails if not chance}
         for fault in self.trial.faults:
-            if fault.step != path or number > max(1, fault.times) or fault.kind in disabled:
+            if fault.step != path or fault.operation or number > max(1, fault.times) or fault.kind in disabled:
                 continue
             if self.trial.takes(fault.name):
                 return fault.kind, fault.name
@@ -411,9 +441,6 @@ class FlowWorld:
             self._failed.add(attempt.path)
         self._injection_point(attempt.process.id)
 
-    def note_retried(self, names: Iterator[str]) -> None:
-        self._coverage.add_retried(names)
-
     def cache_hit(self, attempt: MockAttempt, source: str) -> None:
         self.log(f"`{attempt.path}` does not run: its result is {source}", attempt.process.id)
         self._injection_point(attempt.process.id)
@@ -446,7 +473,7 @@ class FlowWorld:
             for name, node in self.steps.effects.nodes.items():
                 attached = {name: node, f"{name}.undo": node.undo, f"{name}/check": node.check}
                 covered.calls |= {name: node for name, node in attached.items() if node is not None}
-            for name in () if self.scenario.simulation.real_steps else functions.variables.changed():
+            for name in () if self.scenario.simulation.has_real_steps else functions.variables.changed():
                 text = f"the flow changes the global `{name}`, which its runs share only if they are in one process"
                 covered.gaps.add(Gap("variable", name, text, "keep state in a local variable, or behind a task"))
         return covered
@@ -478,7 +505,7 @@ class FlowWorld:
                     self.log(f"`{path}` restarts")
                     self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
             if path in self.prompted:
-                self._symptoms.wait_changed(path, status, reason)
+                self.symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
                 self._step_waiting(process, (report.run, scope, ordinal), path, reason)
             elif status == "queued" and reason == LOST_MEMBER:
@@ -486,7 +513,7 @@ class FlowWorld:
             elif status == "backing_off":
                 self.log(f"`{path}` will be retried")
             elif status == "succeeded" and path in self.prompted:
-                outcome = "times out and uses its default" if self._symptoms.has_expired(path) else "is answered"
+                outcome = "times out and uses its default" if self.symptoms.has_expired(path) else "is answered"
                 self.log(f"`{path}` {outcome}")
             elif status == "waiting" and reason.startswith(AWAITING):
                 continue
@@ -519,13 +546,16 @@ class FlowWorld:
     def _run_changed(self, process: FlowMember, record: Run, status: str, reason: str) -> None:
         run = next(run for run in self.runs if run.start.id == record.id)
         run.no = record.no
+        if status in FINAL and self.takes_turns and not run.is_finished:
+            for later in self.runs[self.runs.index(run) + 1 :][:1]:
+                self._start(later)
         if status in FINAL or status in ("running", "cancelling"):
             run.status = status
             if status in FINAL:
                 run.outputs = process.orchestrator.view.out(record.no, 0, NONE)
             run.error = "" if record.error is None else _summarize_error(record.error)
             if record.error is not None:
-                self._symptoms.run_failed(record.error)
+                self.symptoms.run_failed(record.error)
                 if self.steps.functions is not None and (location := self.steps.functions.error_location()):
                     run.error += f" at {location}"
             if status in _RUN_VERBS:
@@ -539,7 +569,7 @@ class FlowWorld:
             self.checker.check_invariants()
 
     def _run_label(self, run: SimulatedRun) -> str:
-        return "the run" if len(self.scenario.starts) == 1 else f"`{display_run(run.start.id)}`"
+        return f"`{display_run(run.start.id)}`" if self._has_several_runs else "the run"
 
     def _note_backoff(self, path: str, status: str) -> None:
         """Track the steps in backoff. Cancelled ones stay in the set, for the deadline invariant."""
@@ -566,6 +596,8 @@ class FlowWorld:
             return {"id": run.start.id, "name": self.scenario.cluster.graph.plan.name, "status": run.status}
         if name == "world":
             return self.steps.world.facts()
+        if name in STATE_VARIABLES:
+            return self.read_state(name)
         if name == "outputs" and (outputs := self._outputs()) is not None:
             return outputs
         raise AbsentValue(f"{name} is not available yet")
@@ -600,8 +632,13 @@ class FlowWorld:
             self.checker.add(
                 Finding("internal", summary, text, "please report it with this flow and the command below")
             )
-        if self.cluster.is_exhausted and not self.is_abandoned:
-            self._report_stuck("the event limit was reached")
+        if self.cluster.is_exhausted and not self.is_finished:
+            if self.steps.running or self.cluster.events >= MAX_EVENTS:
+                self._stop_at_limit("it needs too many events")
+            else:
+                self._report_stuck(
+                    f"it makes no progress; {self.cluster.tier.max_idle_events:,} events changed nothing"
+                )
         return self._result()
 
     def _start_members(self) -> None:
@@ -627,6 +664,9 @@ class FlowWorld:
         cluster.before_operation = self._before_operation
         if self.trial.variant is not None:
             self.log(f"mocked values: {self.trial.variant.text}")
+        if self.run_fault:
+            self.fired[self.run_fault] += 1
+            self.log(RUN_FAULTS[self.run_fault].partition(",")[0], fault=self.run_fault)
         self._start(self.runs[0])
         cluster.heap.after(POLL_US, self._poll)
 
@@ -640,7 +680,7 @@ class FlowWorld:
         refused = None if applied.refused == EXISTS else applied.refused  # a retry after a lost reply
         assert refused is None or len(self.runs) > 1, refused
         later = self.runs[self.runs.index(run) + 1 :]
-        if later:
+        if later and not (self.takes_turns and refused is None):
             rng = stream(self.trial.seed, "start", later[0].start.id)
             self.cluster.after(later[0].start.after_us * rng.between(500, 1500) // 1000, self._start, later[0])
         if refused is not None:
@@ -650,7 +690,7 @@ class FlowWorld:
         if all(other.is_finished for other in self.runs[: self.runs.index(run)]):
             self.steps.effects.overlap_keys.clear()  # runs that never meet do not exercise `overlap`
         run.no = applied.result
-        if len(self.scenario.starts) > 1:
+        if self._has_several_runs:
             self.log(f"{self._run_label(run)} is created")
         self._injection_point("")
 
@@ -671,10 +711,10 @@ class FlowWorld:
         idle_us = self.cluster.next_due_us()
         if idle_us is None:
             if not self._help():
-                self._stop_waiting(self._stuck_reason(), is_intended=self._awaits_answer())
+                self._stop_waiting(self._stuck_reason())
         elif idle_us > MIN_SKIP_US:
             if self.cluster.now_us - self.started_us + idle_us > self.max_flow_us:
-                self._stop_waiting(f"it would take more than a year; {self._stuck_reason()}", is_intended=True)
+                self._stop_waiting(f"it would take more than a year; {self._stuck_reason()}", is_limit=True)
             else:
                 self.cluster.skip(idle_us)
 
@@ -727,13 +767,20 @@ class FlowWorld:
             step.awaits_answer for step in leader.orchestrator.engine.state.steps.values()
         )
 
-    def _stop_waiting(self, reason: str, *, is_intended: bool) -> None:
+    def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
         """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
         is_blocked = any(True for run in self.runs for _ in self.operators.diagnose(run.no))
-        if is_intended and self.steps.functions is not None and not is_blocked:
-            self._abandon(reason)
-        else:
+        if is_blocked or not (is_limit or (self.steps.functions is not None and self._awaits_answer())):
             self._report_stuck(reason)
+        elif self.steps.functions is None:
+            self._stop_at_limit(reason)
+        else:
+            self._abandon(reason)
+
+    def _stop_at_limit(self, reason: str) -> None:
+        self._abandon(reason)
+        text = f"a run was stopped without its final checks, because {reason}"
+        self.covered.gaps.add(Gap("limit", "", text, "if it should end, set results, params or latencies that end it"))
 
     def _report_stuck(self, reason: str) -> None:
         self.is_finished = True
@@ -755,11 +802,20 @@ class FlowWorld:
                     blocked.append(f"`{path}` is {step.status}: {reason}")
         return "; ".join(blocked[:3]) or "it is waiting for running steps"
 
+    def _mocked_by_default(self) -> Iterator[str]:
+        simulation = self.scenario.simulation
+        for name, node in () if simulation.runs_all else self.steps.effects.nodes.items():
+            if node.kind in REAL_KINDS and self._mock(name).real is None and not is_validator(node.name):
+                yield name
+
     def _result(self) -> FlowResult:
         effects = self.steps.effects
         functions, coverage = self.steps.functions, self._coverage.finish(effects.nodes, self.steps.called)
         coverage.merge(self._call_coverage())
-        done = Counter((effect.name, effect.key) for effect in effects.all if not (effect.undoes or effect.is_declared))
+        coverage.gaps.update(self.scenario.mocked, self.trial.mocked, self.scenario.unchecked)
+        coverage.mocked.update(self._mocked_by_default())
+        unverified = (effect for effect in effects.all if not (effect.undoes or effect.is_declared or effect.is_real))
+        done = Counter((effect.name, effect.key) for effect in unverified)
         hashes = [process.orchestrator.engine.state_hash() for process in self.cluster.processes.values()]
         self.cluster.trace.add((self.cluster.heap.now_us, *hashes))
         return FlowResult(
@@ -777,13 +833,14 @@ class FlowWorld:
                 tuple(self.prompted),
                 dict(self._operations),
                 tuple(self._jobs),
+                self.task_points,
             ),
             coverage=self.checker.extend_coverage(coverage),
             helped=tuple(self.operators.unblocked),
             repeated=tuple(sorted({name for (name, _), times in done.items() if times > 1})),
             trace_hash=self.cluster.trace.hexdigest(),
             events=self.cluster.events,
-            symptoms=self._symptoms.collect(effects.all),
+            symptoms=self.symptoms.collect(effects.all),
             outputs=self._outputs(),
             world=self.steps.world.facts(),
             rounds=0 if functions is None else functions.rounds,
@@ -836,8 +893,19 @@ _TRACED_STATUSES: Final = frozenset({"uncertain", "skipped", "cancelled", "timed
 
 
 def run_trial(scenario: Scenario, trial: FlowTrial) -> FlowResult:
-    with quiet_members():
-        return FlowWorld(scenario, trial).simulate()
+    """Run a trial. If a step that only `runs_all` has made real cannot run, mock it and start again."""
+    while True:
+        world = FlowWorld(scenario, trial)
+        try:
+            with quiet_members():
+                return world.simulate()
+        except NotSimulated as error:
+            name = known_name(error.path, scenario.simulation.results)
+            is_optional = scenario.simulation.runs_all and name not in scenario.simulation.real_steps
+            if not is_optional or name not in world.steps.effects.nodes or name in world.steps.unrunnable:
+                raise
+            gap = Gap("real", name, f"`{name}` was mocked: {error.reason}", error.remedy)
+            trial = evolve(trial, mocked=(*trial.mocked, gap))
 
 
 @contextmanager

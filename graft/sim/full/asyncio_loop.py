@@ -20,7 +20,8 @@ from typing import Any
 import trio
 from trio._core import _run
 
-from graft.sim.full.guards import ALTERNATIVES, in_step, not_simulated
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.full.guards import in_step
 from graft.sim.full.sandbox import Sandbox
 from graft.worker.python.asyncio_loop import StepLoop
 
@@ -81,7 +82,11 @@ class VirtualLoop(StepLoop):
         with outside_trio(), suppress(SystemExit):
             self.run_forever()
         if any(map(threading.Thread.is_alive, sandbox.threads[count:])):  # virtual time would not wait for it
-            error = not_simulated(in_step.get(), "it uses a library that starts a thread", ALTERNATIVES)
+            error = NotSimulated(
+                in_step.get(),
+                "it uses a library that starts a thread",
+                "use its synchronous form, or `asyncio.to_thread`",
+            )
             sandbox.violation = sandbox.violation or error
 
 

@@ -1,58 +1,182 @@
-"""The record of one call of a real task."""
+"""One call of a real task: its effects, the fault that awaits it, and its death.
+
+A crash is an exception that unwinds the task, so that the memory which a new process would not have is released. Its
+`finally` blocks and `__exit__` methods do run, but every effect that they attempt raises again before it happens.
+"""
 
 from __future__ import annotations
 
+import os
+import sys
+import threading
 from collections import Counter
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any, Final, NamedTuple, NoReturn
+from weakref import WeakSet
 
 from attrs import Factory, define
 
-from graft.sim.full.snapshots import Snapshot
+from graft.sim.faults import Fault
+from graft.sim.flow.task_faults import AFTER, CRASH, END, TaskPoint, task_fault
+from graft.sim.full.guards import user_frames
 from graft.worker.assignment import Assignment
+
+MAX_REFUSALS: Final = 1000  # effects that a dead task attempts before its thread is abandoned
+
+
+class Killed(BaseException):
+    """Raised in a task whose process has crashed."""
+
+
+class Effect(NamedTuple):
+    """An operation such as `commits to shop.db`, its source line, and the ways in which it can be disturbed."""
+
+    text: str
+    line: str
+    modes: tuple[str, ...]
 
 
 @define(eq=False)
 class TaskCall:
-    """A call of a task function.
+    """A call of a task function, or an execution of a command.
 
     Attributes:
         path: The step path, qualified by its run.
         name: The step's name in `[sim]`.
+        is_host_alive: Whether the member that runs it still does.
+        fault: The fault to inject, if it is the step's first call.
         previous: The call that this one repeats.
+        number: Its position among those repeats, from 1.
+        started_at: The time on its clock at its start.
         error: The exception that it raised, or "". An interrupted call neither returns nor raises.
-        before: The state at its start. Like `after`, it is captured only for a repeat.
-        is_isolated: No other step acted while it ran.
-        is_consecutive: No other task acted since the start of the previous call.
+        disturbance: What the fault did, such as `a crash at etl.py:12, before it commits to shop.db`.
         served: Its position in the recordings, which started at `served_before`.
+        pause: Lets other tasks run for a number of seconds, and returns whether that was possible.
+        on_strike: Called when its fault is injected.
+        on_effect: Called before each effect.
+        connections: The database connections that it has used.
+        locks: The descriptors that it has locked.
+        open_files: The files that it has open for writing.
     """
 
     assignment: Assignment
     path: str
     name: str
     member: str
+    is_host_alive: Callable[[], bool]
+    fault: Fault | None = None
     previous: TaskCall | None = None
+    number: int = 1
+    started_at: float = 0.0
     has_returned: bool = False
+    is_killed: bool = False
     error: str = ""
-    before: Snapshot = Factory(dict)
-    after: Snapshot = Factory(dict)
-    is_isolated: bool = False
-    is_consecutive: bool = False
+    disturbance: str = ""
+    effects: list[Effect] = Factory(list)
     served: Counter[str] = Factory(Counter)
     served_before: Counter[str] = Factory(Counter)
+    pause: Callable[[float], bool] = lambda seconds: False
+    abandon: Callable[[], None] = lambda: None
+    on_strike: Callable[[], None] = lambda: None
+    on_effect: Callable[[], None] = lambda: None
+    connections: WeakSet[Any] = Factory(WeakSet)
+    locks: set[int] = Factory(set)
+    open_files: set[str] = Factory(set)
+    has_started_program: bool = False
+    _refusals: int = 0
+    _pending: str = ""  # the description of a crash at the next line
+    _lock: threading.RLock = Factory(threading.RLock)
 
     @property
     def key(self) -> tuple[str, str]:
         return self.path, self.assignment.idempotency_key
 
     @property
-    def follows_success(self) -> bool:
-        """True if an earlier call returned, and so its result was lost."""
-        earlier = self.previous
-        while earlier is not None and not earlier.has_returned:
-            earlier = earlier.previous
-        return earlier is not None
+    def is_dead(self) -> bool:
+        return self.is_killed or not self.is_host_alive()
 
     def repeat(self, previous: TaskCall) -> None:
         """Mark this call as a repeat. It gets the same recorded responses, unless they made the previous one fail."""
-        self.previous = previous
-        self.served_before = previous.served if previous.error else previous.served_before
+        self.previous, self.number, self.fault = previous, previous.number + 1, None
+        self.served_before = previous.served if previous.error and not previous.disturbance else previous.served_before
         self.served = self.served_before.copy()
+
+    def check_alive(self) -> None:
+        """Raise `Killed` if the task has crashed."""
+        if self._pending and not self.is_killed:
+            self.crash(self._pending)
+        if self.is_dead:
+            self._refusals += 1
+            if self._refusals > MAX_REFUSALS:  # a loop with a bare `except`
+                self.abandon()
+            raise Killed
+
+    def before(self, text: str, *modes: str) -> str:
+        """Announce an effect. Raise `Killed` instead of it, or return which of `modes` the caller must apply, or ""."""
+        self.check_alive()
+        self.on_effect()
+        self.check_alive()
+        frames = list(user_frames())
+        with self._lock:
+            self.effects.append(effect := Effect(text, _line_of(frames), (CRASH, *modes)))
+            mode, _, number = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
+            if number != str(len(self.effects)):
+                return ""
+        if mode == CRASH:
+            self.crash(f"a crash{effect.line}, before it {text}")
+        if mode == AFTER:
+            self._crash_at_next_line(frames, f"a crash{effect.line}, just after it {text}")
+        return mode if mode in modes else ""
+
+    def strike(self, disturbance: str) -> None:
+        self.disturbance = disturbance
+        self.on_strike()
+
+    def crash(self, disturbance: str) -> NoReturn:
+        self.is_killed = True
+        self.strike(disturbance)
+        raise Killed
+
+    def _crash_at_next_line(self, frames: list[FrameType], disturbance: str) -> None:
+        def trace(frame: FrameType, event: str, argument: object) -> Any:
+            if event == "line" and self._pending and not self.is_killed:
+                self.crash(disturbance)
+            return trace
+
+        self._pending = disturbance
+        for frame in frames:
+            frame.f_trace = trace
+        sys.settrace(lambda *_: None)  # which the caller of the task restores
+
+    def finish(self) -> None:
+        """Note that the code has returned. Raises `Killed` if it has crashed, or does so now."""
+        self.check_alive()
+        if self.fault is not None and self.fault.operation == END:
+            self.crash(self.describe_loss("a crash"))
+
+    def describe_loss(self, event: str) -> str:
+        """Describe an event that has made the result of this call useless."""
+        last = "".join(f"{effect.line}, after it {effect.text} but" for effect in self.effects[-1:])
+        return f"{event}{last} before its result is recorded"
+
+    def points(self, *, has_unseen_effects: bool) -> Iterator[TaskPoint]:
+        """Yield the ways to disturb a call like this one. Only a `check` can tell what a crashed `once` step did."""
+        node = self.assignment.node
+        may_crash = node.effect != "once" or node.check is not None
+        for number, effect in enumerate(self.effects, 1):
+            site = f"{self.name}{effect.line} {effect.text.partition(' ')[0]}"
+            for mode in (*effect.modes, *[AFTER] * has_unseen_effects):
+                fault = task_fault(self.path, f"{mode}@{number}")
+                if may_crash or fault.kind != task_fault(self.path, END).kind:
+                    yield TaskPoint(fault, site)
+        if may_crash and self.has_returned:
+            yield TaskPoint(task_fault(self.path, END), self.name)
+
+
+def _line_of(frames: list[FrameType]) -> str:
+    """Return ` at FILE:LINE` for the innermost frame, and the task's own line if that is in a helper."""
+    lines = [
+        f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}" for frame in (*frames[:1], *frames[1:][-1:])
+    ]
+    return "".join(map(str.format, (" at {}", " (called from {})"), lines))

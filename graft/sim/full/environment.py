@@ -4,34 +4,48 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property, partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
+from traceback import extract_tb
 from typing import Any, Final
 
 import msgspec
+import trio
+from attrs import Factory, frozen
 
 from graft.errors import UsageError
+from graft.expressions.trees import walk
+from graft.ids import HOOK_MARK
+from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_FAULTS
+from graft.sim.flow.coverage import Gap
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.flow.invariants import Finding
 from graft.sim.flow.runs import display_path
-from graft.sim.flow.steps import known_name
+from graft.sim.flow.steps import known_name, task_name
+from graft.sim.flow.task_faults import END
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.calls import TaskCall
-from graft.sim.full.guards import not_simulated
+from graft.sim.full.effects import EffectObserver
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
 from graft.sim.full.protection import SWITCH, denied_by_kernel
 from graft.sim.full.real_files import find_open_database, is_ignored
-from graft.sim.full.sandbox import OperationBlocked, Sandbox, unconfined
-from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp
-from graft.sim.full.snapshots import Contents, Snapshot, snapshot_files, snapshot_value
+from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
+from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp, stamp_of
+from graft.sim.full.snapshots import Snapshot, snapshot_files, snapshot_value, written_files
+from graft.sim.full.sources import Sources, TaskClock
+from graft.sim.full.tables import MAX_TEXT_BYTES, read_tables
+from graft.sim.full.task_threads import TaskThread
+from graft.sim.in_process.nondeterminism import ModuleState, imported_sources
 from graft.sim.patches import patched
-from graft.usercode.skip import Skip
+from graft.sim.rng import stream
 from graft.worker.assignment import Assignment
-from graft.worker.python.exceptions import unwrap_group
 
 DENIED_HINT: Final = (
     "the kernel lets a real task write only to `tempfile` and to the copy of the working directory (by relative paths, "
@@ -39,6 +53,41 @@ DENIED_HINT: Final = (
     f"if native code must reach a test server, set {SWITCH}=0"
 )
 OPEN_HINT: Final = "open it inside the task, which then gets a copy; if no task writes to it, list it in [sim] ignore"
+SAMPLE_MS: Final = 3_661_111  # between the clocks of two samples, which then differ in every field of the time
+MAX_START_SECONDS: Final = 0.02  # a random delay, which varies the order of concurrent steps
+MAX_TURN_SECONDS: Final = 10.0  # the wait for a step that a script puts first, and that may never come
+OVERLAP_PAUSES: Final = (0, 0, 0.002, 0.03, 0.2)  # in seconds, before each effect
+
+CallKey = tuple[str, str]
+
+
+@frozen
+class Script:
+    """How a reference run differs from an ordinary one. Its simultaneous runs take turns.
+
+    Attributes:
+        sample: Selects other random numbers, clocks and orders.
+        calls: The order of the calls, and the attempt whose random numbers and start time each one gets.
+        retry_seconds: The time that passes on the clocks of tasks before a repeat.
+    """
+
+    sample: int = 0
+    calls: Mapping[CallKey, tuple[int, float]] = Factory(dict)
+    retry_seconds: float = 2.0
+
+
+@frozen(eq=False)
+class FinishedRun:
+    """What a run has left. Only runs with the same `course` can be compared, and none if it is empty."""
+
+    course: tuple[object, ...]
+    state: Snapshot
+    outputs: Any
+    returned: frozenset[CallKey]
+    has_crashed: bool
+    origins: Mapping[str, str]
+    transient: set[str]
+    is_ignored: Callable[[str], bool]
 
 
 class RunEnvironment:
@@ -47,51 +96,144 @@ class RunEnvironment:
     Attributes:
         calls: The calls, in starting order.
         latest: The last call for each `TaskCall.key`.
-        timeline: The key of each call when it starts, and again when it finishes.
-        final: The state after the run, if it is needed for a comparison.
+        paused: The threads of the calls that are paused.
+        finished: What the run has left. Call `finish` first.
     """
 
-    def __init__(self, world: FlowWorld, sandbox: Sandbox, real_files: dict[str, Stamp]) -> None:
+    finished: FinishedRun
+
+    def __init__(self, world: FlowWorld, sandbox: Sandbox, real_files: dict[str, Stamp], script: Script | None) -> None:
         self.world, self.sandbox, self._real_files = world, sandbox, real_files
+        self._is_reference, self._script = script is not None, script or Script()
         self._simulation = world.scenario.simulation
-        self._settings = self._simulation.environment
+        self._settings, self._base = self._simulation.environment, Path(self._simulation.base).resolve()
         self._setup, self._snapshot = self._import(self._settings.setup), self._import(self._settings.snapshot)
-        self._router = HttpRouter(world, sandbox)
-        self._patches = client_replacements() if self._settings.routes else []
+        for clock in world.cluster.clocks.values():
+            clock.ahead_ms += self._script.sample * SAMPLE_MS
+        self.clock, self._variables = TaskClock(lambda: clock.wall() / 1000), ModuleState()
+        self._rng = partial(stream, world.trial.seed, self._script.sample)
+        self.router = HttpRouter(world, sandbox, Sources(self.clock, self._rng("apps")), self._variables)
+        self._patches = client_replacements(imports=bool(self._settings.routes))
         self._cleanup = ExitStack()
         self.calls: list[TaskCall] = []
-        self.latest: dict[tuple[str, str], TaskCall] = {}
-        self.timeline: list[tuple[str, str]] = []
-        self.final: Snapshot = {}
-        self._running = 0
+        self.latest: dict[CallKey, TaskCall] = {}
+        self.paused: list[TaskThread] = []
+        self._turns = {key: trio.Event() for key in self._script.calls}
+        self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
+        world.read_state = self._read_state
+        if script is not None and world.run_fault:
+            world.takes_turns, world.runs = True, world.runs[:: -1 if script.sample % 2 else 1]
 
     def _import(self, target: str) -> Callable[[], Any] | None:
-        function = import_callable(target, Path(self._simulation.base)) if target else None
+        function = import_callable(target, self._base) if target else None
         if iscoroutinefunction(function) or isasyncgenfunction(function):
             raise UsageError(f"`{target}` in [sim] is `async`", hint="define it with a plain `def`")
         return function
 
+    @cached_property
+    def observer(self) -> EffectObserver:
+        assert self.sandbox.view is not None
+        return EffectObserver(self.sandbox.view)
+
+    # Calls
+
+    async def start_call(self, assignment: Assignment, member: str, is_host_alive: Callable[[], bool]) -> TaskCall:
+        """Wait for a call's turn, and record it."""
+        path, trial = display_path(assignment.run_id, assignment.path), self.world.trial
+        call = TaskCall(assignment, path, known_name(path, self._simulation.results), member, is_host_alive)
+        await trio.sleep(MAX_START_SECONDS * self._rng("start", path).random())
+        with trio.move_on_after(MAX_TURN_SECONDS):
+            for key in list(self._turns)[: list(self._turns).index(call.key)] if call.key in self._turns else ():
+                await self._turns[key].wait()
+        faults = (fault for fault in trial.faults if fault.kind in TASK_FAULTS and trial.takes(fault.name))
+        call.fault = next(
+            (fault for fault in faults if fault.step == path and fault.name not in self.world.injected), None
+        )
+        if (previous := self.latest.get(call.key)) is not None:
+            call.repeat(previous)
+            self.clock.ahead_seconds += self._script.retry_seconds
+        call.number, started_at = self._script.calls.get(call.key, (call.number, 0.0))
+        self.clock.ahead_seconds += max(0.0, started_at - self.clock.now())
+        call.started_at, call.on_strike = self.clock.now(), partial(self._struck, call)
+        call.on_effect = partial(self._before_effect, call, self._rng("pauses", path).choice)
+        self.calls.append(call)
+        self.latest[call.key] = call
+        return call
+
     @contextmanager
-    def enter(self, assignment: Assignment, member: str, imported: ScratchView | None) -> Iterator[TaskCall]:
+    def enter(self, call: TaskCall, imported: ScratchView | None) -> Iterator[ScratchView]:
         """Confine the block and route its requests. The first call of a run also sets the environment up."""
-        path, is_first = display_path(assignment.run_id, assignment.path), self.sandbox.view is None
-        call = TaskCall(assignment, path, known_name(path, self._simulation.results), member)
-        with self.sandbox.confine(assignment.path, assignment.base, partial(self._router.send, call)) as view:
+        assignment, is_first = call.assignment, self.sandbox.view is None
+        with self.sandbox.confine(assignment.path, assignment.base) as view:
+            if is_first:
+                self.sandbox.observe = self._observe
+                self.sandbox.enter_context(patched([*self._patches, *self.observer.replacements()]))
             if self._modules != len(sys.modules):
                 self._modules = len(sys.modules)
-                with unconfined():
-                    if imported is not None:
-                        view.inherit(imported)
-                    if database := find_open_database(self._real_files):
-                        self.sandbox.block(assignment.path, f"could change the open file {database}", OPEN_HINT)
-            if is_first:
-                self._set_up()
-            yield call
+                self._examine_imports(view, imported, assignment.path)
+        if is_first:
+            self._set_up()
+            self._prepared = {name: stamp_of((view.cwd / name).stat()) for name in written_files(view)}
+        rng = self._rng("task", call.path, call.number)
+        random.seed(rng.u64())
+        sources, send = Sources(self.clock, rng, call), partial(self.router.send, call)
+        try:
+            with self.sandbox.confine(assignment.path, None, sources, call, send):
+                yield view
+        finally:
+            self.observer.stamp(self.clock.now())
+            self._turns.get(call.key, trio.Event()).set()
+
+    def _examine_imports(self, view: ScratchView, imported: ScratchView | None, path: str) -> None:
+        with unconfined():
+            if imported is not None:
+                view.inherit(imported)
+                self.sandbox.relocations[imported.cwd] = view.cwd
+            if database := find_open_database(self._real_files):
+                self.sandbox.block(path, f"could change the open file {database}", OPEN_HINT)
+        modules = {module.__name__: module for module in project_modules(self._base)}
+        self._variables.add(modules)
+        self.sandbox.enter_context(
+            patched([*imported_sources(modules.values()), *self.observer.library_replacements()])
+        )
+
+    def _observe(self, call: TaskCall | None, event: str, args: tuple[Any, ...]) -> None:
+        if call is not None:
+            self.observer.audit(call, event, args)
+        elif event in ("open", "sqlite3.connect") and self.router.is_in_app and not isinstance(args[0], int):
+            self.router.app_files.add(self.observer.name(args[0]))
+
+    def _before_effect(self, call: TaskCall, choose: Callable[[Any], float]) -> None:
+        if self.world.run_fault == OVERLAPPING_RUNS and not self._is_reference and (seconds := choose(OVERLAP_PAUSES)):
+            self.observer.stamp(self.clock.now())
+            call.pause(seconds)
+
+    def _struck(self, call: TaskCall) -> None:
+        assert call.fault is not None
+        assert self.sandbox.view is not None
+        self.world.fired.update([call.fault.kind, *[LOST_REPLY] * (call.fault.operation == END)])
+        self.world.covered.task_faults.add(call.fault.name)
+        text = self.sandbox.view.hide_location(call.disturbance)
+        self.world.log(f"fault in `{call.path}`: {text}", call.member, fault=call.fault.name)
+
+    def note_error(self, call: TaskCall, error: BaseException, text: str) -> None:
+        """Record an error. Abort if the kernel caused it, which is no failure of the task."""
+        assert self.sandbox.view is not None
+        call.error = self.sandbox.view.hide_location(text)
+        # Not all libraries keep `errno`.
+        reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
+        if denied_by_kernel() and reason in text and not call.disturbance:
+            self.sandbox.violation = self.sandbox.violation or NotSimulated(
+                call.assignment.path, call.error, DENIED_HINT
+            )
+
+    # The user's setup
 
     def _set_up(self) -> None:
-        self.sandbox.enter_context(patched(self._patches))
+        self.sandbox.callback(random.setstate, random.getstate())
         self.sandbox.callback(self._tear_down)
+        random.seed(0)
         with self._user_code(self._settings.setup):
             if isgeneratorfunction(self._setup):
                 self._cleanup.enter_context(contextmanager(self._setup)())
@@ -99,75 +241,137 @@ class RunEnvironment:
                 self._cleanup.enter_context(result)
 
     def _tear_down(self) -> None:
-        self._router.close()
+        self.router.close()
         with self._user_code(self._settings.setup):
-            self._cleanup.close()
+            try:
+                self._cleanup.close()
+            except AssertionError as error:
+                frame = extract_tb(error.__traceback__)[-1]
+                line = f"{os.path.basename(frame.filename)}:{frame.lineno}"
+                if not self.world.is_abandoned:
+                    self.world.checker.add(
+                        Finding("assertion", line, f"assertion failed at {line}: {error or frame.line}")
+                    )
+
+    def restore_modules(self) -> None:
+        """Undo the run's changes to the project's modules, on which the next one must not depend."""
+        self._variables.restore()
 
     @contextmanager
     def _user_code(self, name: str) -> Iterator[None]:
         """Confine the block. An error aborts the simulation, rather than counting as a failure of the task."""
         try:
-            with self.sandbox.confine(name, None):
+            with self.sandbox.confine(name, None, Sources(self.clock, stream(0, name))):  # the same input in every run
                 yield
         except Exception as error:
             problem = UsageError(f"`{name}` failed: {type(error).__name__}: {error}")
             self.sandbox.violation = self.sandbox.violation or problem
             raise OperationBlocked(problem.message) from error
 
-    @contextmanager
-    def record(self, call: TaskCall) -> Iterator[None]:
-        """Record the function call in the block, with the state around it if it is a repeat."""
-        if (previous := self.latest.get(call.key)) is not None:
-            call.repeat(previous)
-            call.before, call.is_consecutive = self.capture(), self.timeline[-2:] == [call.key] * 2
-        self.calls.append(call)
-        self.latest[call.key] = call
-        self.timeline.append(call.key)
-        self._running += 1
-        activity = self._count_activity()
-        try:
-            yield
-            call.has_returned = True
-        except Exception as error:
-            if not isinstance(raised := unwrap_group(error), Skip):
-                call.error = f"{type(raised).__name__}: {raised}"
-                self._report_denial(call, raised)
-            raise
-        finally:
-            self._running -= 1
-            call.is_isolated = not self._running and activity == self._count_activity()
-            self.timeline.append(call.key)
-            if previous is not None:
-                call.after = self.capture()
+    # State
 
-    def _report_denial(self, call: TaskCall, error: BaseException) -> None:
-        """Abort if the kernel stopped native code, which is no failure of the task. Not all libraries keep `errno`."""
-        reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
-        if denied_by_kernel() and reason in str(error) and self.sandbox.view is not None:
-            problem = not_simulated(call.assignment.path, self.sandbox.view.hide_location(call.error), DENIED_HINT)
-            self.sandbox.violation = self.sandbox.violation or problem
-
-    def _count_activity(self) -> int:
-        steps = self.world.steps
-        return len(self.timeline) + sum(bool(steps.world.model_of(effect.name)) for effect in steps.effects.all)
-
-    def capture(self) -> Snapshot:
-        """Return the current state, without the parts that `ignore` names."""
-        if self.sandbox.view is None or self.sandbox.violation:
+    def _user_state(self) -> Any:
+        if self._snapshot is None or self.sandbox.view is None:
             return {}
-        with self._user_code("snapshot"), unconfined():
-            snapshot = snapshot_files(self.sandbox.view, self._is_ignored)
-            snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
-        for url, writes in self._router.writes.items():
-            snapshot[url] = Contents.of("request", map(repr, writes.values()))
-        if self._snapshot is not None:
-            with self._user_code(self._settings.snapshot):
-                if (value := self._snapshot()) is None:
-                    raise TypeError("it returned None instead of the state")
-                plain = msgspec.to_builtins(value, str_keys=True, order="deterministic")
-            snapshot |= snapshot_value("snapshot", plain, depth=1)
-        view = self.sandbox.view
-        return {name: contents.relocate(view) for name, contents in snapshot.items() if not self._is_ignored(name)}
+        with self._user_code(self._settings.snapshot):
+            if (value := self._snapshot()) is None:
+                raise TypeError("it returned None instead of the state")
+            return _plain(value)
+
+    def _read_state(self, variable: str) -> Any:
+        """Return one of the `STATE_VARIABLES`. It covers the written files, and those that invariants name."""
+        if variable == "snapshot":
+            return self._user_state()
+        view, state = self.sandbox.view, {}
+        parts = (part for rule in self._simulation.invariants for part in walk(rule.tree))
+        named = [part[1].partition(":")[0] for part in parts if part[0] == "const" and isinstance(part[1], str)]
+        with unconfined():
+            for name in dict.fromkeys([*named, *([] if view is None else written_files(view))]):
+                with suppress(OSError, ValueError):
+                    file = (Path.cwd() if view is None else view.cwd) / name
+                    if variable == "tables":
+                        state |= {part: table.records() for part, table in (read_tables(file, name) or {}).items()}
+                    elif file.stat().st_size <= MAX_TEXT_BYTES:
+                        state[name] = file.read_text()
+        return _plain(state)
 
     def _is_ignored(self, name: str) -> bool:
-        return is_ignored(name, self._settings.ignore)
+        return is_ignored(name, self._settings.ignore) or name in self.observer.logs
+
+    def _capture(self) -> Snapshot:
+        """Return the current state, without the parts that `ignore` names."""
+        if (view := self.sandbox.view) is None:
+            return {}
+        with self._user_code("snapshot"), unconfined():
+            snapshot = snapshot_files(view, self._is_ignored) | self.router.snapshot()
+            snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
+        if self._snapshot is not None:
+            snapshot |= snapshot_value("snapshot", self._user_state(), depth=1)
+        return {name: contents.relocate(view) for name, contents in snapshot.items() if not self._is_ignored(name)}
+
+    def _course(self) -> tuple[object, ...]:
+        """Return what the faults of other kinds may have changed, or nothing if the run cannot be compared."""
+        world, steps = self.world, self.world.steps
+        checks = {name for name in steps.effects.nodes if name.endswith("/check") and name not in steps.called}
+        is_guessed = world.operators.unblocked or any(task_name(name) in steps.called for name in checks)
+        is_cut_off = any(not (call.has_returned or call.error) and call.effects for call in self.latest.values())
+        if is_guessed or is_cut_off or world.fired["clock_jump"] or not world.is_finished:
+            return ()
+        modelled = {effect.path for effect in steps.effects.all if steps.world.model_of(effect.name)}
+        repeats = sum(effect.path in modelled for effect in steps.effects.all) - len(modelled)
+        return (
+            {run.status for run in world.runs},
+            world.checker.measures.unsuccessful(),
+            world.symptoms.expired,
+            {call.name for call in self.calls if HOOK_MARK in call.assignment.run_id},
+            repeats and [effect.path for effect in steps.effects.all if effect.path in modelled],
+            world.is_abandoned and set(self.latest),
+        )
+
+    def finish(self) -> None:
+        """Record what the run has left, while the sandbox is still open."""
+        is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
+        is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault)
+        observer = None if self.sandbox.view is None else self.observer
+        self.finished = FinishedRun(
+            self._course(),
+            self._capture() if is_compared else {},
+            [run.outputs and msgspec.json.decode(run.outputs) for run in self.world.runs][-1],
+            frozenset(key for key, call in self.latest.items() if call.has_returned),
+            any(not call.has_returned for call in self.calls),
+            {} if observer is None else observer.origins,
+            set() if observer is None else observer.transient,
+            partial(is_ignored, patterns=self._settings.ignore),
+        )
+        if not is_compared and self.world.trial.only is not None and self.sandbox.view is not None:
+            self._survey(self.sandbox.view)
+
+    def _survey(self, view: ScratchView) -> None:
+        """Report the ways to disturb the tasks of a run that was not disturbed, and the limits of that."""
+        world, observer = self.world, self.observer
+        programs = {call.name for call in self.calls if call.has_started_program}
+        native = [
+            name
+            for name in written_files(view)
+            if name not in observer.written and name not in self.router.app_files and not self._is_ignored(name)
+            if self._prepared.get(name) != stamp_of((view.cwd / name).stat())
+            if not (observer.uses_duckdb and any(":" in part for part in read_tables(view.cwd / name, "") or ()))
+        ]
+        has_unseen_effects = bool(programs or native or self._snapshot)
+        world.task_points = tuple(
+            point for call in self.calls for point in call.points(has_unseen_effects=has_unseen_effects)
+        )
+        for name in programs:
+            world.covered.gaps.add(
+                Gap("real", name, f"`{name}` runs a program, which was interrupted only before and after")
+            )
+        if native and not programs:
+            text = "the native code that writes files was interrupted only before and after"
+            world.covered.gaps.add(
+                Gap("real", "", text, "to test partial writes, pass it a file that Python has opened")
+            )
+        world.covered.gaps.update(() if self._snapshot else self.router.gaps())
+
+
+def _plain(value: Any) -> Any:
+    return msgspec.to_builtins(value, str_keys=True, order="deterministic")

@@ -1,12 +1,12 @@
-"""Guards that report Graft code or real tasks that bypass the simulated adapters.
+"""Guards that report Graft code that bypasses the simulated adapters, and the means to tell it from the user's code.
 
-Only direct calls are blocked. The standard library's internal calls, such as log timestamps, do not affect a run.
+A run with real tasks has no guards, because it replaces the same functions. Only direct calls are blocked.
+The standard library's internal calls, such as log timestamps, do not affect a run.
 """
 
 from __future__ import annotations
 
 import builtins
-import io
 import os
 import random
 import secrets
@@ -23,7 +23,6 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final
 
-from graft.errors import UsageError
 from graft.sim.patches import patched
 
 FORBIDDEN: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
@@ -48,10 +47,6 @@ HARMLESS: Final = frozenset(
 )
 """Exempt modules. Two only identify processes, of which the simulator starts none. One discards unread output."""
 
-ALTERNATIVES: Final = (
-    "the clock, `sleep` and `to_thread` of Trio and asyncio are simulated; pass other values as arguments"
-)
-
 LIBRARIES: Final = tuple(
     {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
     | {entry for entry in sys.path if entry.endswith(("/site-packages", "/dist-packages"))}  # user and system packages
@@ -74,42 +69,48 @@ def unguarded() -> Iterator[None]:
         _exemptions.pop()
 
 
-def not_simulated(path: str, reason: str, hint: str) -> UsageError:
-    """Build the error for a task that cannot be simulated."""
-    return UsageError(f"`{path}` cannot be simulated: {reason}", hint=f"{hint}\nremove `real = true` to mock the step")
+def user_frames() -> Iterator[FrameType]:
+    """Yield the calling frames of the user's code, from the innermost."""
+    for frame in _task_frames():
+        is_own = frame.f_globals.get("__name__", "").startswith(("graft.", "graft_dsl."))
+        if not is_own and not frame.f_code.co_filename.startswith((*LIBRARIES, "<")):
+            yield frame
+
+
+def is_library_import() -> bool:
+    """Return whether an installed package is initializing, which may probe the system or write its own cache."""
+    modules = (frame.f_code for frame in _task_frames() if frame.f_code.co_name == "<module>")
+    return next((code.co_filename.startswith(LIBRARIES) for code in modules), False)
+
+
+def _task_frames() -> Iterator[FrameType]:
+    """Yield the calling frames, up to the simulator's event loop."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and frame.f_globals.get("__name__") not in ("trio._core._run", "graft.sim.flow.world"):
+        yield frame
+        frame = frame.f_back
 
 
 class AdapterBypassed(AssertionError):
     """Raised when code bypasses the simulated adapters."""
 
 
-def guard_adapters(abort: Callable[[Exception], None]) -> AbstractContextManager[None]:
-    """Make forbidden calls raise within the block. A task could catch the error, so the run is also aborted."""
+def guard_adapters() -> AbstractContextManager[None]:
+    """Make forbidden calls raise within the block."""
     return patched(
-        (owner, name, _guard(getattr(owner, name), f"{description} ({owner.__name__}.{name})", abort))
+        (owner, name, _guard(getattr(owner, name), f"{description} ({owner.__name__}.{name})"))
         for description, targets in FORBIDDEN.items()
         for owner, names in targets
         for name in names
     )
 
 
-def _guard(real: Callable[..., Any], description: str, abort: Callable[[Exception], None]) -> Callable[..., Any]:
+def _guard(real: Callable[..., Any], description: str) -> Callable[..., Any]:
     def guarded(*args: Any, **kwargs: Any) -> Any:
         caller = sys._getframe(1)
-        if _is_forbidden(caller) and not (real is io.open and in_step.get()):  # `sandbox` confines the files of steps
-            message = f"{caller.f_globals.get('__name__')}, line {caller.f_lineno}, {description}"
-            if path := in_step.get():
-                abort(not_simulated(path, message, ALTERNATIVES))
-            raise AdapterBypassed(message)
+        module = caller.f_globals.get("__name__", "")
+        if module.startswith("graft.") and module not in HARMLESS and not _exemptions:
+            raise AdapterBypassed(f"{module}, line {caller.f_lineno}, {description}")
         return real(*args, **kwargs)
 
     return guarded
-
-
-def _is_forbidden(caller: FrameType) -> bool:
-    if _exemptions:
-        return False
-    module = caller.f_globals.get("__name__", "")
-    if module.startswith("graft."):
-        return module not in HARMLESS
-    return bool(in_step.get()) and not caller.f_code.co_filename.startswith(LIBRARIES)

@@ -1,167 +1,279 @@
-"""The check that repeating a real task changes nothing.
+"""The check that a run whose real tasks were disturbed leaves the same state as one without faults.
 
-Comparing only the final state with a fault-free run would blame retries for the order of concurrent steps, and could
-not judge undos or failed runs. So a task answers only for the state that changed during its repeat:
+A task is disturbed if it was repeated, or one of its requests failed. Only runs that took the same course are compared:
+the same steps failed or were cancelled, and the same waits expired. So a failure that the flow handles is exempt, and
+the references keep the faults that set the course, such as the error that starts the undos.
 
-* If the repeat directly follows a complete call, that call left the fault-free state, and any change is a finding.
-* If the first call was interrupted or other tasks intervened, a change may be legitimate. It is a finding if the final
-  state differs from that of the same seed without faults.
-
-Contents that vary between identical runs, such as random ids, are compared only by size.
+A few cached samples clear most runs. Before a difference is reported, two more references repeat the run's own order of
+steps, clock readings and random numbers: those of the first attempts, and those of the last.
 """
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator
-from functools import cached_property
-from itertools import groupby
-from os.path import commonprefix
-from pathlib import Path
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path, PurePath
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from graft.formatting import join_names
+from graft.plan.sim_settings import (
+    DUPLICATE_RUN,
+    LOST_REPLY,
+    NO_ANSWER,
+    REQUEST_FAILURE,
+    SLOW,
+    VARIED,
+    Mock,
+    mock_table,
+)
 from graft.safe_text import one_line
+from graft.sim.flow.advice import Symptom
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
+from graft.sim.flow.steps import PREEMPTION
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
-from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Contents, Snapshot, snapshot_file
+from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
+from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
+from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, snapshot_file, snapshot_value
 
-RULE: Final = "not_idempotent"
-EXCERPT: Final = 80  # characters
-GENERAL_FIX: Final = "make it accept work that is already done"
-FIXES: Final = {
-    "row": "upsert by a unique key, or delete and insert in one transaction",
+SAMPLES: Final = 3
+SAMPLE_SEED: Final = 12  # its multiples are seeds that make no step slow
+MAX_CACHED: Final = 16  # sets of samples
+LATE_SECONDS: Final = 2 * 86_400  # after which a lease that a crash left behind has expired
+
+_RULES: Final = {False: "not_idempotent", True: "failed_request"}
+_ATOMIC: Final = "write to another name, and move the finished file into place with `os.replace`"
+_RECORD_LAST: Final = "record that work is done only after doing it, or in the same transaction"
+_ACCEPT: Final = "make the task accept or clean up what a crashed attempt leaves, such as rows, directories and locks"
+_PROPAGATE: Final = "check the response and let the error propagate, so that the step fails or is retried"
+_KEY: Final = "send an Idempotency-Key header that is the same for every try, such as `ctx.idempotency_key`"
+_DEDUPLICATE: Final = {
+    "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
+    "value": "replace the value instead of adding to it",
     "file": "derive file names from the task's arguments",
-    "request": "send `ctx.idempotency_key` as the Idempotency-Key header",
-    "item": "pass `ctx.idempotency_key` to a service that deduplicates by it",
 }
-"""The usual fix, by `Contents.unit`."""
+"""The usual fix for a repeated effect, by `Contents.unit`."""
+_RUN_FIXES: Final = {
+    True: "derive ids and idempotency keys from the params, or start the run with an id that derives from them",
+    False: "check and act in one transaction or under a unique constraint, or give the flow a `concurrency` key",
+}
+"""The usual fix, by whether the runs took turns."""
 
 
-@frozen
-class Difference:
-    """A part of the state that is not as expected."""
-
-    name: str
-    expected: Contents
-    actual: Contents
-
-    @property
-    def is_resized(self) -> bool:
-        return self.actual.items.total() != self.expected.items.total()
-
-    def describe(self) -> str:
-        actual, expected = self.actual.items, self.expected.items
-        if self.is_resized:
-            unit = self.actual.unit + ("" if actual.total() == 1 else "s")
-            if self.name in (NEW_FILES, DELETED_FILES):
-                example = min(actual - expected or expected - actual)
-                return f"left {actual.total()} {self.name} instead of {expected.total()}, such as {example}"
-            return f"left {actual.total()} {unit} instead of {expected.total()} in {self.name}"
-        new, old = min(actual - expected), min(expected - actual)
-        start = max(0, len(commonprefix([new, old])) - EXCERPT // 2)  # noqa: RUF071 - these are not paths
-        return f"left {_excerpt(new, start)} instead of {_excerpt(old, start)} in {self.name}"
-
-
-def _excerpt(text: str, start: int) -> str:
-    return f"{'…' if start else ''}{text[start : start + EXCERPT]}{'…' if len(text) > start + EXCERPT else ''}"
-
-
-def differences(expected: Snapshot, actual: Snapshot) -> Iterator[Difference]:
-    for name, contents in (expected | actual).items():
-        old, new = _contents(expected, name, contents), _contents(actual, name, contents)
-        if old is not None and new is not None and old.items != new.items:
-            yield Difference(name, old, new)
-
-
-def _contents(snapshot: Snapshot, name: str, other: Contents) -> Contents | None:
-    """Return a part of a snapshot, or None if its file does not exist, which the list of new files reflects."""
-    if name in snapshot:
-        return snapshot[name]
-    if other.file and all(contents.file != other.file for contents in snapshot.values()):
-        return snapshot_file(Path.cwd(), other.file).get(name)  # it was not written, so the original applies
-    return evolve(other, items=Counter())
-
-
-class IdempotencyCheck:
+class RecoveryCheck:
     """The check of one finished run. `rerun` simulates another trial, which few runs need."""
 
-    def __init__(self, run: RunEnvironment, rerun: Callable[[FlowTrial], RunEnvironment]) -> None:
-        self._run, self._rerun = run, rerun
+    def __init__(self, run: RunEnvironment, rerun: Callable[[FlowTrial, Script], FinishedRun]) -> None:
+        self._run, self._world, self._rerun = run, run.world, rerun
+        self._suspects: dict[str, TaskCall] = {}  # the first disturbed call of each step
+        for call in run.calls:
+            if call.disturbance or run.latest[call.key] is not call:
+                self._suspects.setdefault(call.name, call)
 
     def findings(self) -> Iterator[Finding]:
-        for index, call in enumerate(self._run.calls):
-            if call.previous is None or call.assignment.is_check or call.assignment.node.effect == "once":
-                continue
-            if call.error and call.follows_success and self._run.latest[call.key] is call:
-                yield self._finding(call, f"after a lost result raised {call.error[:300]}", GENERAL_FIX)
-            elif (difference := next(self._damage(index, call), None)) is not None:
-                yield self._finding(
-                    call, difference.describe(), FIXES.get(difference.actual.unit, GENERAL_FIX), difference
-                )
-
-    def _damage(self, index: int, call: TaskCall) -> Iterator[Difference]:
-        assert call.previous is not None
-        if not call.has_returned or call.before == call.after:
+        if not (self._suspects or self._world.run_fault):
             return
-        is_redundant = call.previous.has_returned and call.is_isolated
-        if is_redundant and call.is_consecutive:
-            for change in differences(call.before, call.after):
-                if change.is_resized or self._recurs(change, index):
-                    yield change
-        elif self._is_comparable():
-            is_exact = is_redundant or _order(self._run) == _order(self._fault_free)
-            for change in differences(self._fault_free.final, self._run.final):
-                if self._is_only_suspect(call, change.name) and (
-                    change.is_resized or (is_exact and self._twin.final.get(change.name) == change.actual)
-                ):
-                    yield change
+        actual, samples = self._run.finished, self._samples()
+        for call in self._run.latest.values():
+            if self._never_recovers(call, samples):
+                yield self._failure(call)
+                return
+        if not (samples := [sample for sample in samples if actual.course and sample.course == actual.course]):
+            self._note_failed_requests()
+            return
+        self._world.covered.retried.update(call.name for call in self._run.calls if call.previous is not None)
+        if self._falls_back():
+            return
+        comparison = self._compare(samples)
+        if comparison.differences and (more := self._own_references()):
+            comparison = self._compare([*samples, *more])
+        self._note_gaps(comparison)
+        for difference in comparison.differences[:1]:
+            yield self._finding(difference)
 
-    def _recurs(self, change: Difference, index: int) -> bool:
-        return any(call.after.get(change.name) == change.actual for call in self._twin.calls[index : index + 1])
+    # References
 
-    def _is_only_suspect(self, call: TaskCall, name: str) -> bool:
-        """Return whether no repeat of another step, real or mocked, could explain a difference."""
-        suspects = {other.name for other in self._run.calls if other.before.get(name) != other.after.get(name)}
-        is_disturbed = name.startswith("world.") and _model_effects(self._run) != _model_effects(self._fault_free)
-        return suspects == {call.name} and not is_disturbed
+    def _reference_trial(self) -> FlowTrial:
+        """Return the trial with only the faults that have set the run's course."""
+        world, trial = self._world, self._world.trial
+        if world.run_fault:
+            return trial if world.run_fault != DUPLICATE_RUN else evolve(trial, faults=(), only=frozenset())
+        has_failed = bool(world.checker.measures.unsuccessful())
+        faults = [
+            fault
+            for fault in trial.faults
+            if fault.name in world.injected and fault.step and not fault.operation
+            if fault.kind == NO_ANSWER
+            or (has_failed and (fault.kind not in (LOST_REPLY, PREEMPTION) or self._is_final(fault.step)))
+        ]
+        drawn = [
+            name
+            for name in world.injected
+            if name.endswith((f":{SLOW}", f":{VARIED}")) or (has_failed and "#" in name and name not in trial.names)
+        ]
+        only = frozenset((*drawn, *(fault.name for fault in faults)))
+        return FlowTrial(trial.seed if drawn else 0, tuple(faults), only, trial.variant, trial.mocked)
 
-    def _is_comparable(self) -> bool:
-        """Return whether the run did the same work as it does without faults."""
-        return _outcomes(self._run) == _outcomes(self._fault_free)
+    def _is_final(self, path: str) -> bool:
+        return any(path == failed for failed, _ in self._world.checker.measures.unsuccessful())
 
-    @cached_property
-    def _fault_free(self) -> RunEnvironment:
-        return self._rerun(evolve(self._run.world.trial, faults=(), only=frozenset()))
+    def _samples(self) -> list[FinishedRun]:
+        trial, cache = self._reference_trial(), self._world.scenario.references
+        is_seeded = bool(trial.only and trial.only.difference(trial.names))
+        faults = tuple((fault.kind, fault.step, fault.times) for fault in trial.faults)
+        key = (trial.variant and trial.variant.name, trial.mocked, faults, is_seeded and (trial.seed, trial.only))
+        samples: list[FinishedRun] = cache.pop(key, None) or [
+            self._rerun(trial if is_seeded else evolve(trial, seed=sample * SAMPLE_SEED), Script(sample))
+            for sample in range(SAMPLES + 1 if self._world.run_fault else SAMPLES)
+        ]
+        cache[key] = samples
+        if len(cache) > MAX_CACHED:
+            del cache[next(iter(cache))]
+        return samples
 
-    @cached_property
-    def _twin(self) -> RunEnvironment:
-        return self._rerun(self._run.world.trial)
+    def _own_references(self) -> list[FinishedRun]:
+        trial = evolve(self._reference_trial(), seed=self._world.trial.seed)
+        first = [call for call in self._run.calls if call.previous is None]
+        last = [call for call in self._run.calls if self._run.latest[call.key] is call]
+        scripts = [
+            Script(calls={call.key: (call.number, call.started_at) for call in calls}) for calls in (first, last)
+        ]
+        runs = [self._rerun(trial, script) for script in scripts if not self._world.run_fault]
+        return [run for run in runs if run.course == self._run.finished.course]
 
-    def _finding(self, call: TaskCall, problem: str, fix: str, difference: Difference | None = None) -> Finding:
-        is_declared = call.name in self._run.world.scenario.simulation.declared
-        claim = f"declared {call.assignment.node.effect}" if is_declared else "idempotent by default"
-        hint = fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
-        if difference is not None and difference.name not in (NEW_FILES, DELETED_FILES):
-            hint += f". If the change is harmless, set [sim] ignore = [{json.dumps(difference.name)}]"
+    # Verdicts
+
+    def _never_recovers(self, call: TaskCall, samples: Sequence[FinishedRun]) -> bool:
+        """Return whether the retries of a disturbed call have failed for good, and the flow did not handle that."""
+        if call.previous is None or not call.error or call.disturbance or call.assignment.is_check:
+            return False
+        if any(call.key not in sample.returned for sample in samples):
+            return False
+        if not call.assignment.undoes_key and all(run.status == "succeeded" for run in self._world.runs):
+            return False
+        return call.key not in self._rerun(self._world.trial, Script(retry_seconds=LATE_SECONDS)).returned
+
+    def _has_failed_request(self, call: TaskCall) -> bool:
+        return bool(call.disturbance) and call.fault is not None and call.fault.kind == REQUEST_FAILURE
+
+    def _falls_back(self) -> bool:
+        mocks = self._world.scenario.simulation.mocks
+        calls = filter(self._has_failed_request, self._run.calls)
+        return any(call.has_returned and mocks.get(call.name, Mock()).may_fall_back for call in calls)
+
+    def _note_failed_requests(self) -> None:
+        if len(self._world.injected) == 1 and self._world.latest.status == "failed":
+            for call in filter(self._has_failed_request, self._run.latest.values()):
+                self._world.symptoms.add(Symptom("request", call.name))
+
+    def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
+        actual, runs = self._run.finished, [self._run.finished, *references]
+        transient = set[str]().union(*(reference.transient for reference in references))
+        files = {contents.file for run in runs for contents in run.state.values()} - {""}
+        own, *states = (_comparable(run, transient, files) for run in runs)
+        unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
+        comparison = compare(states, own, unfinished)
+        if not comparison.differences and not self._world.run_fault:
+            own, *outputs = (snapshot_value("the outputs", run.outputs, 0) for run in (actual, *references))
+            differences = compare(outputs, own).differences
+            if all(call.previous is None for call in self._run.calls):  # a retry may rightly report less work
+                comparison.differences += differences
+            elif differences and len(self._suspects) == 1:
+                self._world.symptoms.add(Symptom("outputs", *self._suspects))
+        return comparison
+
+    def _note_gaps(self, comparison: Comparison) -> None:
+        hint = "return its meaning from a [sim] snapshot function, and list it in [sim] ignore"
+        for names, reason in (
+            (comparison.unknown, "its bytes differ after a fault, but its format is unknown"),
+            (comparison.unstable, "its size differs even between runs without faults"),
+        ):
+            self._world.covered.gaps.update(
+                Gap("real", name, f"{name} was not compared: {reason}", hint) for name in names
+            )
+
+    # Findings
+
+    def _cause(self, call: TaskCall) -> str:
+        if call.disturbance:
+            return call.disturbance
+        return f"the error {call.error[:100]}" if call.error else call.describe_loss("an interruption")
+
+    def _text(self, text: str) -> str:
         assert self._run.sandbox.view is not None
-        problem = self._run.sandbox.view.hide_location(problem)
-        return Finding(RULE, call.name, one_line(f"`{call.name}` is {claim}, but a retry {problem}"), hint)
+        return one_line(self._run.sandbox.view.hide_location(text))
+
+    def _failure(self, last: TaskCall) -> Finding:
+        first = next(call for call in self._run.calls if call.key == last.key)
+        self._world.covered.retried.add(last.name)
+        text = self._text(f"`{last.name}` cannot recover: every retry raised {last.error[:300]}")
+        fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
+        return Finding(
+            _RULES[self._has_failed_request(first)], last.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
+        )
+
+    def _finding(self, difference: Difference) -> Finding:
+        problem, names = self._text(difference.describe()), sorted(self._suspects)
+        examples = {"missing": difference.missing, "unexpected": difference.extra}
+        is_shown = difference.growth and difference.actual.unit != "file" and not difference.is_damaged
+        values = tuple((name, self._text(excerpt(item))) for name, item in examples.items() if item and is_shown)
+        ignore = "" if difference.name in (NEW_FILES, DELETED_FILES) else json.dumps(difference.name)
+        ignore = ignore and f". If the difference is harmless, set [sim] ignore = [{ignore}]"
+        if rule := self._world.run_fault:
+            subject = "a second run with the same params" if rule == DUPLICATE_RUN else "overlapping runs"
+            writers = dict.fromkeys(
+                f"`{call.name}` {effect.text}{effect.line}"
+                for call in self._run.calls
+                for effect in call.effects
+                if (difference.actual.file or difference.expected.file or "http") in effect.text
+            )
+            text = "\n".join([f"{subject} {problem}", *map(self._text, list(writers)[-2:])])
+            return Finding(rule, "", text, _RUN_FIXES[rule == DUPLICATE_RUN] + ignore, values=values)
+        calls, steps = [self._suspects[name] for name in names], join_names([f"`{name}`" for name in names])
+        is_request = self._has_failed_request(calls[0]) and difference.growth <= 0
+        claim = f"{steps} mishandles a failed request" if is_request else f"{steps} is not safe to retry"
+        causes = [f"fault: {self._text(self._cause(call))}" for call in calls]
+        if len(calls) > 1:
+            claim = f"one of {steps} does not recover from its fault"
+            causes = [cause.replace(":", f" in `{name}`:", 1) for name, cause in zip(names, causes, strict=True)]
+        text, fix = "\n".join([f"{claim}: the run {problem}", *causes]), self._fix(calls[0], difference)
+        if is_request and calls[0].has_returned:
+            ignore = f". If the fallback is deliberate, set {mock_table(names[0])} may_fall_back = true"
+        suspects = tuple(names) if len(names) > 1 else ()
+        return Finding(_RULES[is_request], ", ".join(names), text, fix + ignore, values=values, suspects=suspects)
+
+    def _fix(self, call: TaskCall, difference: Difference) -> str:
+        file = difference.actual.file or difference.expected.file
+        if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
+            return _ATOMIC
+        if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
+            return _PROPAGATE
+        if difference.growth < 0:
+            return _RECORD_LAST
+        if not difference.growth:
+            return "set values instead of changing them, or record the change and its key in the same transaction"
+        is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
+        fix = _KEY if is_remote else _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
+        return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
 
 
-def _order(run: RunEnvironment) -> list[tuple[str, str]]:
-    return [key for key, _ in groupby(run.timeline)]
+def _comparable(run: FinishedRun, transient: set[str], files: set[str]) -> Snapshot:
+    """Return a run's state without leftover temporary files, and with the originals of the `files` that it kept."""
 
+    def is_leftover(name: str) -> bool:
+        paths = (str(path) for path in (PurePath(name), *PurePath(name).parents))
+        return any(path in transient or run.origins.get(path) in transient for path in paths)
 
-def _outcomes(run: RunEnvironment) -> dict[tuple[str, str], bool]:
-    return {key: call.has_returned for key, call in run.latest.items() if not call.assignment.is_check}
-
-
-def _model_effects(run: RunEnvironment) -> list[str]:
-    steps = run.world.steps
-    return [effect.path for effect in steps.effects.all if steps.world.model_of(effect.name)]
+    if NEW_FILES not in run.state:
+        return run.state
+    new, deleted = run.state[NEW_FILES], run.state[DELETED_FILES].items
+    leftovers = set(filter(is_leftover, new.items)) if run.has_crashed else set()
+    state = {name: contents for name, contents in run.state.items() if contents.file not in leftovers}
+    for file in files.difference((contents.file for contents in run.state.values()), deleted):
+        state |= {name: part for name, part in snapshot_file(Path.cwd(), file).items() if not run.is_ignored(name)}
+    return state | {NEW_FILES: evolve(new, items=Counter(new.items.keys() - leftovers))}

@@ -40,7 +40,7 @@ def importing(target: str) -> Iterator[ScratchView | None]:
         return
     # A relative entry would load modules from the view.
     sys.path[:] = [os.path.abspath(entry) if os.path.isdir(entry or ".") else entry for entry in sys.path]
-    sandbox = Sandbox(partial(_view, root, os.getpid()), is_for_imports=True)
+    sandbox = Sandbox(partial(_view, root, os.getpid()))
     with sandbox, sandbox.confine(target, None) as view:
         yield view
 

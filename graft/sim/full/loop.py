@@ -28,7 +28,8 @@ from graft.engine.driver.result_limits import ResultLimits
 from graft.errors import UsageError
 from graft.plan.spilled import MAX_JSON_BYTES
 from graft.sim.flow.cluster import FlowCluster
-from graft.sim.full.guards import in_step, not_simulated
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.full.guards import in_step
 from graft.sim.full.process import process_of
 from graft.sim.full.raft_monitor import MonitoredCore
 from graft.sim.full.threads import SimulatedThreads
@@ -168,7 +169,7 @@ def _livelock_error(tasks: list[Task]) -> Exception:
     """Build the error for a livelock, blaming a real task if one is involved."""
     if path := max((task.context.get(in_step, "") for task in tasks), default=""):
         hint = "virtual time advances only when all tasks wait: sleep for a positive duration"
-        return not_simulated(path, "its function never waits", hint)
+        return NotSimulated(path, "its function never waits", hint)
     return Stalled(f"livelock in these tasks: {', '.join(sorted({task.name for task in tasks}))}")
 
 

@@ -40,7 +40,6 @@ from graft.member.cluster.files import FileExchange
 from graft.member.cluster.member import ClusterMember
 from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
-from graft.plan.actions import PythonAction
 from graft.plan.artifacts import stored_file, stored_hashes
 from graft.raft.driver import Founding
 from graft.raft.messages import Message
@@ -50,9 +49,8 @@ from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.full.environment import RunEnvironment
-from graft.sim.full.guards import AdapterBypassed
 from graft.sim.full.raft_monitor import RaftMonitor, is_first, watch_of
-from graft.sim.full.real_tasks import call_function
+from graft.sim.full.real_tasks import TaskCrashed, run_step
 from graft.sim.full.threads import SimulatedThreads, SlowDisk
 from graft.sim.heap import MICRO
 from graft.sim.patches import patched
@@ -475,21 +473,22 @@ class TrioProcess:
             del self._attempts[key]
 
     def call(self, assignment: Assignment, base: Path, done: Callable[[Outcome], None], closure: Any = None) -> bool:
-        """Arrange for the attempt's task to call the real function."""
+        """Arrange for the attempt's task to run the real code."""
         self._attempts[assignment.key, assignment.token].called = (base, done, closure)
         return True
 
-    async def _call(self, attempt: RunningAttempt, action: PythonAction, external: _ExternalAttempt) -> Any:
+    async def _call(self, attempt: RunningAttempt, action: Any, external: _ExternalAttempt) -> Any:
         assert external.called is not None
         assert self._shared.environment is not None
         base, done, closure = external.called
-        attempt.assignment = replace(attempt.assignment, base=base)
+        attempt.assignment = replace(assignment := attempt.assignment, base=base / assignment.base.relative_to("/"))
         value: Any = None
         with external.scope:
             try:
-                value = await call_function(attempt, action, self._shared.environment, self.id, closure)
-            except AdapterBypassed as error:
-                self._shared.abort(error)
+                is_alive = partial(self._is_running, external)
+                value = await run_step(attempt, action, self._shared.environment, self.id, is_alive, closure)
+            except TaskCrashed:
+                done(Outcome("lost"))
             except (Exception, asyncio.CancelledError) as error:  # noqa: ASYNC103 - the step's own error, not Trio's
                 done(attempt.failed(classify_exception(unwrap_group(error), base, attempt.cause)))
             else:
@@ -497,6 +496,9 @@ class TrioProcess:
         if external.outcome is None:
             await trio.sleep_forever()
         return value if external.outcome.status == "succeeded" else external.outcome
+
+    def _is_running(self, attempt: _ExternalAttempt) -> bool:
+        return self.alive and not attempt.is_lost
 
     def settled(self, assignment: Assignment, outcome: Outcome) -> None:
         external = self._attempts.get((assignment.key, assignment.token))

@@ -21,6 +21,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from attrs import frozen
 
+from graft.errors import UsageError
 from graft.platform.landlock import restrict_thread
 from graft.sim.patches import patched
 
@@ -29,6 +30,7 @@ T = TypeVar("T")
 
 SCRATCH_PREFIX: Final = "graft-sim-"
 SWITCH: Final = "GRAFT_SIM_CONFINE"
+REQUIRED: Final = ("file writes", "TCP", "signals", "Unix sockets")
 DEVICES: Final = "/dev"  # terminals, GPUs, and the semaphores of `multiprocessing`
 _ROOT: Final = "_GRAFT_SIM_ROOT"  # these two variables inform spawned processes
 _DENIED: Final = "_GRAFT_SIM_DENIED"
@@ -70,6 +72,17 @@ def protected_process(*, may_confine: bool) -> Iterator[None]:
             del os.environ[_ROOT]
             run_unconfined(root.cleanup)
             _free_thread.reset(token)
+
+
+def require_confinement() -> None:
+    """Raise `UsageError` unless the kernel confines this process, or the user has accepted that it does not."""
+    missing = [access for access in REQUIRED if access not in denied_by_kernel()]
+    if missing and os.environ.get(SWITCH) not in ("0", "partial"):
+        raise UsageError(
+            f"cannot run all code safely: the kernel does not block these for this process: {', '.join(missing)}",
+            hint="a command or a native database driver could reach production; use `graft sim` on a newer Linux\n"
+            f"in a container or CI job without such access, set {SWITCH}=partial to use what the kernel offers",
+        )
 
 
 def run_unconfined(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

@@ -16,7 +16,8 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.sim.full.protection import denied_by_kernel
 from graft.sim.full.scratch import MAX_ENTRIES, Stamp, is_tool_directory, stamp_of
-from graft.sim.full.snapshots import SQLITE_HEADER, SQLITE_SIDECARS
+from graft.sim.full.snapshots import SQLITE_SIDECARS
+from graft.sim.full.tables import SQLITE_HEADER
 
 CHANGED_HINT: Final = (
     "native code is not confined in this process, and may have used an absolute path or a file opened at import; "

@@ -1,70 +1,189 @@
-"""Execution of real task functions in virtual time.
+"""Execution of real task functions and commands in virtual time.
 
-`trio.sleep` and `asyncio.sleep` take no real time. Synchronous functions run in a simulated thread, cannot be
-cancelled, and must not call `time.sleep`.
+An async function runs on the simulator's Trio or on a virtual asyncio loop, and a synchronous one in a `TaskThread`.
+A command runs to its end while the simulation waits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any
+from pathlib import Path
+from typing import Any, Final
 
+import outcome
 import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.plan.actions import PythonAction
+from graft.plan.actions import ExecAction, PythonAction, RunAction
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.flow.runs import display_run
 from graft.sim.full.asyncio_loop import virtual_loop
-from graft.sim.full.calls import TaskCall
+from graft.sim.full.calls import Killed, TaskCall
+from graft.sim.full.effects import release
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.guards import in_step
 from graft.sim.full.imports import importing
+from graft.sim.full.sandbox import unconfined
+from graft.sim.full.scratch import ScratchView
+from graft.sim.full.sources import Endless
+from graft.sim.full.task_threads import TaskThread
+from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
+from graft.usercode.skip import Skip
 from graft.worker.attempt import RunningAttempt
+from graft.worker.failures import StepFailure, StepSkipped
+from graft.worker.kinds.commands import PreparedCommand, run_command
 from graft.worker.kinds.functions import bind_arguments, resolve_target, unpack_result
+from graft.worker.processes.supervisor_client import OutputCallback
 from graft.worker.python.asyncio_loop import AsyncioCall
+from graft.worker.python.exceptions import unwrap_group
 from graft.worker.workspace import Workspace
 
+MAX_COMMAND_SECONDS: Final = 10  # in real time, since every run repeats it
 
-async def call_function(
+
+class TaskCrashed(Exception):
+    """Raised for an attempt whose process has crashed."""
+
+
+async def run_step(
     attempt: RunningAttempt,
-    action: PythonAction,
+    action: PythonAction | RunAction | ExecAction,
     environment: RunEnvironment,
     member: str,
+    is_host_alive: Callable[[], bool],
     closure: PythonFunction | None,
 ) -> Any:
-    """Call a task, or the closure of an inline step, in the sandbox. Raises `StepFailure` or its own exception."""
-    if closure is not None:
-        action = evolve(action, with_=("dict",))  # the params are for the flow
-    sandbox = environment.sandbox
+    """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception."""
+    sandbox, imported = environment.sandbox, None
     with sandbox.original_directory():
         attempt.assignment = replace(attempt.assignment, base=attempt.assignment.base.resolve())
-        with importing(attempt.assignment.path) as imported:
-            function = closure or resolve_target(attempt, action.target)
-        on_asyncio = function.is_async and uses_asyncio(function, attempt.assignment.base, action.event_loop)
-    with environment.enter(attempt.assignment, member, imported) as call:
-        assert sandbox.view is not None
-        scratch = sandbox.view.temporary / "runs" / attempt.assignment.run_id
-        attempt.assignment = replace(attempt.assignment, workspace=Workspace(bytes(scratch)))
-        invoke = partial(function.call, *await bind_arguments(attempt, action, function))
+        if isinstance(action, PythonAction):
+            with importing(attempt.assignment.path) as imported:
+                function = closure or _resolve(attempt, action, environment)
+            on_asyncio = function.is_async and uses_asyncio(function, attempt.assignment.base, action.event_loop)
+    call = await environment.start_call(attempt.assignment, member, is_host_alive)
+    with environment.enter(call, imported) as view:
+        _relocate(attempt, view)
+        if not isinstance(action, PythonAction):
+            attempt.assignment = replace(attempt.assignment, base=view.locate(attempt.assignment.base))
+            return await _observe(environment, call, partial(run_command, attempt, action, partial(_run_program, call)))
+        with unconfined():
+            # The params of an inline step are for its flow.
+            arguments = await bind_arguments(attempt, evolve(action, with_=("dict",)) if closure else action, function)
+        invoke = partial(function.call, *arguments)
         if on_asyncio:
             invoke = partial(AsyncioCall(virtual_loop().enter(sandbox), attempt, function).run, invoke)
-        if function.is_async:
-            with _running(environment, call):
-                result = await invoke()
-        else:
-            result = await trio.to_thread.run_sync(_running(environment, call)(invoke))
-        return await unpack_result(attempt, function, result)
+        elif not function.is_async:
+            invoke = partial(TaskThread(call, environment.paused).run, invoke)
+        result = await _observe(environment, call, invoke, is_async=function.is_async)
+        with unconfined():
+            return await unpack_result(attempt, function, result)
 
 
-@contextmanager
-def _running(environment: RunEnvironment, call: TaskCall) -> Iterator[None]:
-    with environment.record(call):
-        token = in_step.set(call.assignment.path)
+def _resolve(attempt: RunningAttempt, action: PythonAction, environment: RunEnvironment) -> PythonFunction:
+    try:
+        return resolve_target(attempt, action.target)
+    except StepFailure as failure:
+        if environment.world.scenario.simulation.runs_all:
+            problem = NotSimulated(attempt.assignment.path, failure.title, "install what it imports")
+            environment.sandbox.violation = environment.sandbox.violation or problem
+        raise
+
+
+def _relocate(attempt: RunningAttempt, view: ScratchView) -> None:
+    """Give an attempt a scratch directory, a store for files, and a run id that is valid in a file name."""
+    assignment = attempt.assignment
+    run_id, workspace = display_run(assignment.run_id), view.temporary / "runs" / display_run(assignment.run_id)
+    keys = {
+        name: getattr(assignment, name).replace(assignment.run_id, run_id, 1)
+        for name in ("idempotency_key", "undoes_key")
+    }
+    attempt.assignment = replace(assignment, run_id=run_id, workspace=Workspace(bytes(workspace)), **keys)
+    if attempt.resources.blobs is None:
+        with unconfined():
+            attempt.resources.blobs = BlobDirectory(view.temporary / "blobs")
+
+
+async def _observe(
+    environment: RunEnvironment, call: TaskCall, invoke: Callable[[], Awaitable[Any]], *, is_async: bool = False
+) -> Any:
+    """Await the step's code, and record how it ends."""
+    token, tracer, on_strike = in_step.set(call.assignment.path), sys.gettrace(), call.on_strike
+    with trio.CancelScope() as scope:
+
+        def strike() -> None:
+            on_strike()
+            if call.is_killed and is_async:  # its other tasks would go on waiting
+                scope.cancel()
+
+        call.on_strike = strike
+        result = await outcome.acapture(invoke)
+    in_step.reset(token)
+    error = unwrap_group(result.error) if isinstance(result, outcome.Error) else None
+    with suppress(Killed):
+        (call.finish if error is None or isinstance(error, (Skip, StepSkipped)) else call.check_alive)()
+    if sys.gettrace() is not tracer:
+        sys.settrace(tracer)
+    call.is_killed, call.is_host_alive = call.is_dead, lambda: True
+    if isinstance(error, NotSimulated):
+        environment.sandbox.violation = environment.sandbox.violation or error
+    if call.is_killed:
+        del result, error  # their frames hold files and connections
+        release(call)
+        await trio.lowlevel.checkpoint()
+        raise TaskCrashed
+    call.has_returned = error is None or isinstance(error, (Skip, StepSkipped))
+    if isinstance(error, Endless):
+        result = outcome.Error(error := TimeoutError("it waits forever"))
+    if isinstance(error, Exception) and not call.has_returned:
+        details = error.detail.splitlines()[-1:] if isinstance(error, StepFailure) else []
+        title = error.title if isinstance(error, StepFailure) else f"{type(error).__name__}: {error}"
+        environment.note_error(call, error, ": ".join([title, *details]))
+    return result.unwrap()
+
+
+async def _run_program(  # noqa: ASYNC124 - the handler awaits it
+    call: TaskCall, attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback
+) -> int:
+    call.on_effect()
+    call.has_started_program = True
+    with unconfined():
+        status, output = _wait_for_program(call, command)
+    for stream, data in output.items():
+        on_output(stream, data)
+    return status
+
+
+def _wait_for_program(call: TaskCall, command: PreparedCommand) -> tuple[int, dict[str, bytes]]:
+    variables = {os.fsdecode(name): os.fsdecode(value) for name, value in command.environment.items()}
+    variables |= {"TMPDIR": tempfile.gettempdir(), "PWD": command.cwd, **command.added}
+    with ExitStack() as stack:
+        stdin, out, err = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(3))
+        stdin.write(command.stdin.read_bytes() if isinstance(command.stdin, Path) else command.stdin or b"")
+        stdin.seek(0)
         try:
-            yield
+            options: Any = {"stdin": stdin, "stdout": out, "stderr": err, "start_new_session": True}
+            process = stack.enter_context(subprocess.Popen(command.argv, cwd=command.cwd, env=variables, **options))
+        except OSError as error:
+            raise StepFailure("exit.127", f"`{command.argv[0]}` cannot be started: {error.strerror}") from None
+        try:
+            status = process.wait(MAX_COMMAND_SECONDS)
+        except subprocess.TimeoutExpired:
+            reason = f"it takes more than {MAX_COMMAND_SECONDS} s"
+            raise NotSimulated(call.assignment.path, reason, "give it less input with [sim] params or setup") from None
         finally:
-            in_step.reset(token)
+            with suppress(OSError):
+                os.killpg(process.pid, signal.SIGKILL)
+        out.seek(0)
+        err.seek(0)
+        return status, {"out": out.read(), "err": err.read()}

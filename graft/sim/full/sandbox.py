@@ -1,4 +1,4 @@
-"""Keeps real tasks (`real = true`) away from the user's data and services.
+"""Keeps real tasks away from the user's data and services.
 
 Each simulated run works in a copy of the working directory (`scratch`), and an audit hook blocks and names operations
 that reach beyond it (`audit_rules`). A violation is recorded as well as raised, because the task may catch the
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import _posixsubprocess
 import _thread
+import gc
 import os
 import sqlite3
 import sys
@@ -23,17 +24,23 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, ExitStack, chdir, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
+from itertools import islice
 from pathlib import Path
 from traceback import walk_stack
+from types import ModuleType
 from typing import Any, Final, NoReturn
 from urllib.parse import parse_qs, unquote, urlsplit
+from weakref import WeakSet
 
 from attrs import frozen
 
 from graft.errors import UsageError
-from graft.sim.full.guards import LIBRARIES, not_simulated
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.full.calls import TaskCall
+from graft.sim.full.guards import LIBRARIES, is_library_import, user_frames
 from graft.sim.full.http.messages import Sender
 from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
+from graft.sim.in_process.nondeterminism import TaskSources, task_sources
 from graft.sim.patches import Replacement, patched
 
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
@@ -45,21 +52,22 @@ SQL_READS: Final = frozenset(
 JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
 HINT: Final = (
     f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
-    "`tempfile`, and may use neither the network nor subprocesses; route HTTP requests with [sim.http]"
+    "`tempfile`, may not use the network, and may start programs only with --real; route HTTP requests with [sim.http]"
 )
+PROGRAM_EVENTS: Final = ("subprocess.Popen", "os.system")
 
 
 # The audit events (PEP 578) by which a real task would change something outside the simulation.
 
 
-def _absolute(path: Any, dir_fd: int | None = None) -> Path:
+def absolute_path(path: Any, dir_fd: int | None = None) -> Path:
     if isinstance(path, int):
         return Path(os.path.realpath(f"/dev/fd/{path}"))
-    return (Path.cwd() if dir_fd is None or dir_fd < 0 else _absolute(dir_fd)) / os.fsdecode(path)
+    return (Path.cwd() if dir_fd is None or dir_fd < 0 else absolute_path(dir_fd)) / os.fsdecode(path)
 
 
 def _change(verb: str, view: ScratchView, path: Any, dir_fd: int | None = None, *, follow: bool = True) -> str | None:
-    absolute = _absolute(path, dir_fd)
+    absolute = absolute_path(path, dir_fd)
     return None if view.prepare_write(absolute, follow=follow) else f"{verb} {view.real_name(absolute)}"
 
 
@@ -68,16 +76,16 @@ def _open(view: ScratchView, path: Any, mode: str | None, flags: int) -> str | N
         return None
     if flags & WRITE_FLAGS:
         return _change("writes", view, path)
-    view.prepare_read(_absolute(path))
+    view.prepare_read(absolute_path(path))
     return None
 
 
 def _mkdir(view: ScratchView, path: Any, mode: int, dir_fd: int) -> str | None:
-    return None if _absolute(path, dir_fd).exists() else _change("creates", view, path, dir_fd, follow=False)
+    return None if absolute_path(path, dir_fd).exists() else _change("creates", view, path, dir_fd, follow=False)
 
 
 def _rename(view: ScratchView, source: Any, target: Any, source_fd: int, target_fd: int) -> str | None:
-    view.prepare_read(_absolute(source, source_fd))
+    view.prepare_read(absolute_path(source, source_fd))
     blocked = _change("moves", view, source, source_fd, follow=False)
     return blocked or _change("writes", view, target, target_fd, follow=False)
 
@@ -87,14 +95,14 @@ def _link(view: ScratchView, source: Any, target: Any, source_fd: int, target_fd
 
 
 def _list(view: ScratchView, path: Any) -> None:
-    view.prepare_listing(_absolute("." if path is None else path))
+    view.prepare_listing(absolute_path("." if path is None else path))
 
 
 def _connect_sqlite(view: ScratchView, database: Any) -> str | None:
     name = os.fsdecode(database)
     if name.startswith("file:"):
         uri = urlsplit(name)
-        view.prepare_read(_absolute(unquote(uri.path)))
+        view.prepare_read(absolute_path(unquote(uri.path)))
         name = "" if parse_qs(uri.query).get("mode") in (["ro"], ["memory"]) else unquote(uri.path)
     if name in ("", ":memory:"):
         return None
@@ -147,11 +155,12 @@ RULES: Final[dict[str, Callable[..., str | None]]] = {
     ),
     "http.client.send": lambda view, connection, data: f"sends a request to {connection.host}:{connection.port}",
     **dict.fromkeys(
-        ("subprocess.Popen", "os.system", "os.exec", "os.posix_spawn"),
+        (*PROGRAM_EVENTS, "os.exec", "os.posix_spawn"),
         lambda view, program, *_: f"starts the program `{os.fsdecode(program)}`",
     ),
     **dict.fromkeys(("os.fork", "os.forkpty", "_posixsubprocess.fork_exec"), lambda view, *_: "starts a process"),
     **dict.fromkeys(("os.kill", "os.killpg"), lambda view, pid, signal: f"signals process {pid}" if signal else None),
+    **dict.fromkeys(("fcntl.flock", "fcntl.lockf"), lambda view, *_: None),
     "raw_thread": lambda view, *_: "starts a low-level thread",
     "syslog.syslog": lambda view, *_: "writes to the system log",
 }
@@ -169,12 +178,19 @@ class OperationBlocked(RuntimeError):
 class Sandbox(ExitStack):
     """The confinement of one simulated run, set up when its first real task starts.
 
-    `violation` describes the first blocked operation, and is raised on exit.
+    Attributes:
+        violation: The first blocked operation, which is raised on exit.
+        may_start_programs: Whether the kernel, or the user, answers for what subprocesses do.
+        observe: Called with each operation that is allowed, and the call that performs it.
+        relocations: The directories whose SQLite databases are opened in another one instead.
     """
 
-    def __init__(self, open_view: Callable[[], ScratchView], *, is_for_imports: bool = False) -> None:
+    def __init__(self, open_view: Callable[[], ScratchView]) -> None:
         super().__init__()
-        self._open_view, self.is_for_imports = open_view, is_for_imports
+        self._open_view, self.may_start_programs = open_view, False
+        self.observe: Callable[[TaskCall | None, str, tuple[Any, ...]], None] = lambda call, event, args: None
+        self.relocations: dict[Path, Path] = {}
+        self.connections = WeakSet[sqlite3.Connection]()
         self.view: ScratchView | None = None
         self.violation: UsageError | None = None
         self.threads: list[threading.Thread] = []
@@ -188,20 +204,27 @@ class Sandbox(ExitStack):
             yield
 
     @contextmanager
-    def confine(self, step: str, project: Path | None, send: Sender | None = None) -> Iterator[ScratchView]:
+    def confine(
+        self,
+        step: str,
+        project: Path | None,
+        sources: TaskSources | None = None,
+        call: TaskCall | None = None,
+        send: Sender | None = None,
+    ) -> Iterator[ScratchView]:
         """Confine the block, and the tasks and threads that it starts. `send` answers their HTTP requests."""
         self.view = self.view or self._set_up()
         for connection in _module_connections(project) if project else ():
             with suppress(sqlite3.Error):  # it is closed, or belongs to another thread
                 file = connection.execute("pragma database_list").fetchone()
                 _watch_sql(connection, file["file"] if isinstance(file, dict) else file[2], self.view)
-        with _confined(_Confinement(self, self.view, step, send)):
+        with _confined(_Confinement(self, self.view, step, sources, call, send)):
             yield self.view
 
     def block(self, step: str, operation: str, hint: str) -> NoReturn:
         """Record a violation by the calling code, and raise `OperationBlocked` in it."""
         message = f"{_call_site()} {operation}"
-        self.violation = self.violation or not_simulated(step, message, hint)
+        self.violation = self.violation or NotSimulated(step, message, hint)
         raise OperationBlocked(message)
 
     def _set_up(self) -> ScratchView:
@@ -213,7 +236,8 @@ class Sandbox(ExitStack):
             self.violation = error
             raise OperationBlocked(error.message) from error
         self.enter_context(chdir(view.cwd))
-        self.enter_context(patched(_replacements(view)))
+        self.enter_context(patched(_replacements(self, view)))
+        self.callback(self._close_pools)
         self.callback(self._join)
         return view
 
@@ -222,6 +246,14 @@ class Sandbox(ExitStack):
         for thread in self.threads:
             if thread.is_alive() and not thread.daemon:
                 thread.join(JOIN_SECONDS)
+
+    def _close_pools(self) -> None:
+        """Close the connections that SQLAlchemy keeps, which would lead the next run to this one's files."""
+        connections = [connection for connection in self.connections if _is_open(connection)]
+        if connections and (pool := sys.modules.get("sqlalchemy.pool")) is not None:
+            for holder in gc.get_referrers(*connections):
+                if isinstance(holder, pool.ConnectionPoolEntry) and not holder.in_use:
+                    holder.close()
 
     def _raise_violation(self) -> None:
         if self.violation is not None:
@@ -233,13 +265,27 @@ class _Confinement:
     sandbox: Sandbox
     view: ScratchView
     step: str
+    sources: TaskSources | None
+    call: TaskCall | None
     send: Sender | None
 
     def check(self, event: str, args: tuple[Any, ...]) -> None:
         with self.sandbox.lock, _confined(None):  # the rules use files themselves
             operation = RULES[event](self.view, *args)
-        if operation is not None and not (self.sandbox.is_for_imports and _is_library_import()):
-            self.sandbox.block(self.step, operation, HINT)
+        if is_library_import():
+            return
+        if operation is None or (self.sandbox.may_start_programs and _is_subprocess(event)):
+            self.sandbox.observe(self.call, event, args)
+            return
+        if self.call is not None:
+            self.call.check_alive()
+        self.sandbox.block(self.step, operation, HINT)
+
+
+def _is_subprocess(event: str) -> bool:
+    """Return whether an event belongs to running a program. A copy of this process would go on simulating."""
+    callers = (frame.f_globals.get("__name__") for frame, _ in islice(walk_stack(sys._getframe()), 5))
+    return event in PROGRAM_EVENTS or (event.endswith(("posix_spawn", "fork_exec", "kill")) and "subprocess" in callers)
 
 
 _context: Final[ContextVar[_Confinement | None]] = ContextVar("confinement", default=None)
@@ -247,16 +293,22 @@ _context: Final[ContextVar[_Confinement | None]] = ContextVar("confinement", def
 
 @contextmanager
 def _confined(confinement: _Confinement | None) -> Iterator[None]:
-    token = _context.set(confinement)
+    token, sources_token = _context.set(confinement), task_sources.set(confinement and confinement.sources)
     try:
         yield
     finally:
+        task_sources.reset(sources_token)
         _context.reset(token)
 
 
 def unconfined() -> AbstractContextManager[None]:
     """Exempt the simulator's own file operations."""
     return _confined(None)
+
+
+def current_call() -> TaskCall | None:
+    confinement = _context.get()
+    return None if confinement is None else confinement.call
 
 
 def current_sender() -> Sender | None:
@@ -275,27 +327,35 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
         confinement.check(event, args)
 
 
-def _is_library_import() -> bool:
-    """Return whether an installed package is initializing, which may probe the system or write its own cache."""
-    modules = (frame.f_code for frame, _ in walk_stack(sys._getframe()) if frame.f_code.co_name == "<module>")
-    return next((code.co_filename.startswith(LIBRARIES) for code in modules), False)
-
-
 def _call_site() -> str:
     """Name the innermost line of the user's code."""
-    for frame, line in walk_stack(sys._getframe()):
-        module = frame.f_globals.get("__name__", "")
-        if module == "trio._core._run":  # the callers of the event loop are not part of the task
-            break
-        if not module.startswith("graft.") and not frame.f_code.co_filename.startswith((*LIBRARIES, "<")):
-            return f"{module}, line {line},"
-    return "its function"
+    sites = (f"{frame.f_globals.get('__name__')}, line {frame.f_lineno}," for frame in user_frames())
+    return next(sites, "its function")
 
 
 # Operations without audit events
 
 
-def _replacements(view: ScratchView) -> list[Replacement]:
+class TrackedConnection(sqlite3.Connection):
+    """A SQLite connection that allows weak references. `file` is its database, if its effects are observed."""
+
+    file = ""
+
+
+@cache
+def _tracked(factory: type[sqlite3.Connection]) -> type[TrackedConnection]:
+    return (
+        TrackedConnection if factory is sqlite3.Connection else type(factory.__name__, (factory, TrackedConnection), {})
+    )
+
+
+def _is_open(connection: sqlite3.Connection) -> bool:
+    with suppress(sqlite3.ProgrammingError):
+        return connection.total_changes >= 0
+    return False
+
+
+def _replacements(sandbox: Sandbox, view: ScratchView) -> list[Replacement]:
     real_submit, real_connect, real_init = ThreadPoolExecutor.submit, sqlite3.connect, threading.Thread.__init__
 
     def init(thread: threading.Thread, *args: Any, **kwargs: Any) -> None:
@@ -311,10 +371,22 @@ def _replacements(view: ScratchView) -> list[Replacement]:
         with _confined(None), patched(initializer):  # confine the work, not the thread, which may outlive the run
             future = real_submit(pool, _confined(confinement)(function), *args, **kwargs)
         confinement.sandbox.futures.append(future)
+        if confinement.call is not None:  # one at a time, so that a replay has the same order, unless they cooperate
+            wait([future], JOIN_SECONDS)
         return future
 
-    def connect(*args: Any, **kwargs: Any) -> sqlite3.Connection:
-        connection: sqlite3.Connection = real_connect(*args, **kwargs)
+    def connect(database: Any, *args: Any, **kwargs: Any) -> sqlite3.Connection:
+        if (
+            _context.get() is not None
+            and len(args) < 4
+            and isinstance(factory := kwargs.get("factory", sqlite3.Connection), type)
+        ):
+            kwargs |= {"factory": _tracked(factory), "check_same_thread": False}  # each call has its own thread
+            for old, new in sandbox.relocations.items():  # SQLAlchemy makes a path absolute when it is imported
+                database = os.fsdecode(database).replace(str(old), str(new), 1)
+        connection: sqlite3.Connection = real_connect(database, *args, **kwargs)
+        if isinstance(connection, TrackedConnection):
+            sandbox.connections.add(connection)
         _watch_sql(connection, "", view)
         return connection
 
@@ -362,11 +434,17 @@ def _watch_sql(connection: sqlite3.Connection, file: str, view: ScratchView) -> 
     connection.set_authorizer(authorize)
 
 
+def project_modules(project: Path) -> Iterator[ModuleType]:
+    """Yield the loaded modules below a directory, other than installed packages and Graft."""
+    prefix = f"{project}{os.sep}"
+    for name, module in list(sys.modules.items()):
+        namespace = vars(module) if type(module) is ModuleType else {}  # inspecting a lazy module would load it
+        file = namespace.get("__file__") or ""
+        if file.startswith(prefix) and not file.startswith(LIBRARIES) and not name.startswith(("graft.", "graft_dsl")):
+            yield module
+
+
 def _module_connections(project: Path) -> Iterator[sqlite3.Connection]:
     """Yield the SQLite connections in globals of the project's modules, which were opened before any audit."""
-    prefix = f"{project}{os.sep}"
-    for module in list(sys.modules.values()):
-        namespace = vars(module) if type(module) is type(sys) else {}  # inspecting a lazy module would load it
-        file = namespace.get("__file__") or ""
-        if file.startswith(prefix) and not file.startswith(LIBRARIES):
-            yield from (value for value in list(namespace.values()) if issubclass(type(value), sqlite3.Connection))
+    for module in project_modules(project):
+        yield from (value for value in list(vars(module).values()) if issubclass(type(value), sqlite3.Connection))

@@ -162,6 +162,12 @@ class ScratchView:
     def is_writable(self, resolved: Path) -> bool:
         return resolved.is_relative_to(self.cwd) or resolved.is_relative_to(self.temporary)
 
+    def locate(self, real: Path) -> Path:
+        """Return the location of a real directory's mirror, or the directory itself if it has none."""
+        location = Path(self._location(str(real)))
+        self._expand(location, max_bytes=0)
+        return location if location.is_dir() else real
+
     def real_name(self, path: Path) -> str:
         """Return the path that a task would use outside the simulation."""
         return os.path.normpath(path).rpartition(f"/{MIRROR}")[2]

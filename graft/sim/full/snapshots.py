@@ -1,22 +1,20 @@
-"""Snapshots of the state that real tasks leave in files, SQLite and DuckDB databases, and Python values.
+"""Snapshots of the state that real tasks leave in files, databases and Python values.
 
-A snapshot omits what a correct retry may change: the order of rows and lines, SQLite's row ids, and current timestamps.
+A snapshot holds meaning rather than bytes. It omits the order of rows, lines and keys, the ids that a database
+generates, and the timestamps that native code reads from the real clock.
 """
 
 from __future__ import annotations
 
 import gzip
 import hashlib
+import json
 import re
-import shutil
-import sqlite3
-import sys
-import tempfile
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -24,15 +22,15 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from graft.sim.full.scratch import ScratchView
+from graft.sim.full.tables import DELIMITERS, MAX_TEXT_BYTES, Table, read_tables
 
 NEW_FILES: Final = "new files"
 DELETED_FILES: Final = "deleted files"
-SQLITE_HEADER: Final = b"SQLite format 3\0"
+BYTE: Final = "byte"  # the unit of an unknown format
 SQLITE_SIDECARS: Final = ("-wal", "-shm", "-journal")
-SHADOW_TABLES: Final = ("data", "idx", "content", "docsize", "config", "segments", "segdir", "stat", "node", "parent")
-MAX_TEXT_BYTES: Final = 16 << 20  # a larger file is compared by its checksum
+SIDECARS: Final = (*SQLITE_SIDECARS, ".wal")
 DAY_SECONDS: Final = 86_400
-_SIDECAR: Final = re.compile(f"({'|'.join(SQLITE_SIDECARS)})$")
+_SIDECAR: Final = re.compile(f"({'|'.join(map(re.escape, SIDECARS))})$")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?|\b(\d{10})(?:\d{3}|\.\d+)?\b")
 
 
@@ -71,24 +69,38 @@ def snapshot_value(name: str, value: Any, depth: int) -> Snapshot:
     if isinstance(value, dict) and depth:
         parts = (snapshot_value(f"{name}.{key}", item, depth - 1) for key, item in value.items())
         return {key: contents for part in parts for key, contents in part.items()}
-    if isinstance(value, (dict, list, tuple)):
-        return {name: Contents.of("item", map(repr, value.items() if isinstance(value, dict) else value))}
-    return {name: Contents.of("value", [repr(value)])}
+    return {name: Contents.of("item", _items(value))}
+
+
+def _items(value: Any, prefix: str = "") -> Iterator[str]:
+    """Yield the elements of lists and the other values of dicts, each with the keys that lead to it."""
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _items(item, f"{prefix}{key}: ")
+    else:
+        for item in value if isinstance(value, (list, tuple)) else [value]:
+            yield prefix + json.dumps(item, sort_keys=True, ensure_ascii=False, default=str)
+
+
+def written_files(view: ScratchView) -> list[str]:
+    """Return the files that were written. A commit may be only in the log of its database."""
+    names = dict.fromkeys(_SIDECAR.sub("", name) for name in view.changes()[0] if "__pycache__" not in name)
+    return [name for name in names if (view.cwd / name).is_file()]
 
 
 def snapshot_files(view: ScratchView, is_ignored: Callable[[str], bool]) -> Snapshot:
     """Capture the files that were written, added or deleted in the working directory."""
 
     def compared(names: Iterable[str]) -> list[str]:
-        return [name for name in names if not name.endswith(SQLITE_SIDECARS) and not is_ignored(name)]
+        return [name for name in names if not (name.endswith(SIDECARS) or "__pycache__" in name or is_ignored(name))]
 
-    written, added, deleted = view.changes()
+    _, added, deleted = view.changes()
     snapshot: Snapshot = {}
-    for name in compared(dict.fromkeys(_SIDECAR.sub("", name) for name in written)):  # a commit may be only in the log
+    for name in compared(written_files(view)):
         snapshot |= snapshot_file(view.cwd, name)
     return snapshot | {
-        NEW_FILES: Contents.of("file", compared(added)),
-        DELETED_FILES: Contents.of("file", compared(deleted)),
+        NEW_FILES: Contents("file", Counter(compared(added))),
+        DELETED_FILES: Contents("file", Counter(compared(deleted))),
     }
 
 
@@ -97,63 +109,39 @@ def snapshot_file(directory: Path, name: str) -> Snapshot:
     file = directory / name
     if not file.is_file():
         return {}
+    if (tables := read_tables(file, name)) is not None:
+        first = [repr(tuple(tables[name].columns))] if file.suffix in DELIMITERS and name in tables else []
+        return {part: Contents.of("row", [*first, *_rows(table, tables)], name) for part, table in tables.items()}
     with file.open("rb") as stream:
-        header = stream.read(len(SQLITE_HEADER))
-    with suppress(sqlite3.Error, zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, UnicodeDecodeError):
-        if header == SQLITE_HEADER:
-            return _snapshot_database(file, name)
-        if header[8:12] == b"DUCK" and (tables := _snapshot_duckdb(file, name)) is not None:
-            return tables
-        if header.startswith(b"PK\3\4"):  # archives embed the time
+        header = stream.read(4)
+    with suppress(zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, UnicodeDecodeError):
+        if header == b"PK\3\4":  # archives embed the time
             with zipfile.ZipFile(file) as archive:
                 members = [f"{member.filename} (CRC {member.CRC:08x})" for member in archive.infolist()]
             return {name: Contents.of("file", members, name)}
         with gzip.open(file) if header.startswith(b"\x1f\x8b") else file.open("rb") as source:
-            if len(data := source.read(MAX_TEXT_BYTES + 1)) <= MAX_TEXT_BYTES:
-                return {name: Contents.of("line", map(repr, data.decode().splitlines()), name)}
+            if len(data := source.read(MAX_TEXT_BYTES + 1)) <= MAX_TEXT_BYTES and b"\0" not in data:
+                return {name: _text_contents(data.decode(), name)}
     with file.open("rb") as stream:
         digest = hashlib.file_digest(stream, "sha256").hexdigest()
-    return {name: Contents("byte", Counter({f"SHA-256 {digest[:16]}": file.stat().st_size}), name)}
+    return {name: Contents(BYTE, Counter({f"SHA-256 {digest[:16]}": file.stat().st_size}), name)}
 
 
-def _snapshot_database(file: Path, name: str) -> Snapshot:
-    """Read the committed rows from a copy, because a task may hold a lock."""
-    with tempfile.TemporaryDirectory() as directory:
-        for suffix in ("", "-wal", "-journal"):
-            with suppress(FileNotFoundError):
-                shutil.copyfile(f"{file}{suffix}", f"{directory}/copy{suffix}")
-        with closing(sqlite3.connect(f"{directory}/copy")) as db:
-            query = "select name, rootpage from sqlite_master where type = 'table' and name not glob 'sqlite_*'"
-            pages = dict(db.execute(query))
-            shadows = {f"{table}_{suffix}" for table, page in pages.items() if not page for suffix in SHADOW_TABLES}
-            tables = sorted(pages.keys() - shadows)
-            return {f"{name}:{table}": Contents.of("row", _rows(db, table), name) for table in tables}
+def _text_contents(text: str, name: str) -> Contents:
+    if text.startswith(("{", "[")) and not name.endswith((".jsonl", ".ndjson")):
+        with suppress(ValueError, RecursionError):
+            return Contents.of("value", _items(json.loads(text)), name)
+    return Contents.of("line", map(repr, text.splitlines()), name)
 
 
-def _snapshot_duckdb(file: Path, name: str) -> Snapshot | None:
-    """Read the rows from a copy, or return None if that fails. Equal rows do not give equal bytes."""
-    if (duckdb := sys.modules.get("duckdb")) is None:  # the tasks treat it as a plain file
-        return None
-    with tempfile.TemporaryDirectory() as directory, suppress(duckdb.Error):
-        for suffix in ("", ".wal"):
-            with suppress(FileNotFoundError):
-                shutil.copyfile(f"{file}{suffix}", f"{directory}/copy{suffix}")
-        with duckdb.connect(f"{directory}/copy", config={"threads": 1, "autoinstall_known_extensions": False}) as db:
-            snapshot: Snapshot = {}
-            for schema, table in db.execute("select schema_name, table_name from duckdb_tables()").fetchall():
-                rows = db.execute(f"select columns(*)::varchar from {_quote(schema)}.{_quote(table)}").fetchall()
-                label = table if schema == "main" else f"{schema}.{table}"
-                snapshot[f"{name}:{label}"] = Contents.of("row", map(repr, rows), name)
-            return snapshot
-    return None
-
-
-def _rows(db: sqlite3.Connection, table: str) -> Iterable[str]:
-    columns = db.execute("select name, upper(type), pk from pragma_table_info(?)", [table]).fetchall()
-    has_row_id = len(columns) > 1 and [type_ for _, type_, is_key in columns if is_key] == ["INTEGER"]
-    selected = ", ".join(_quote(name) for name, _, is_key in columns if not (is_key and has_row_id))
-    return map(repr, db.execute(f"select {selected} from {_quote(table)}"))
-
-
-def _quote(identifier: str) -> str:
-    return '"{}"'.format(identifier.replace('"', '""'))
+def _rows(table: Table, tables: Mapping[str, Table]) -> Iterator[str]:
+    """Yield the rows without generated ids. A foreign key that holds one is replaced by the row that it refers to."""
+    parents = {
+        column: {row.pop(parent.generated): tuple(row.values()) for row in parent.records()}
+        for column, name in table.references.items()
+        if (parent := tables.get(name)) is not None and parent.generated
+    }
+    kept = [(index, parents.get(name)) for index, name in enumerate(table.columns) if name != table.generated]
+    for row in table.rows:
+        cells = (row[index] if parent is None else parent.get(row[index], row[index]) for index, parent in kept)
+        yield repr(tuple(cells if table.generated or parents else row))

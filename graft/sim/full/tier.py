@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    contextmanager,
+    nullcontext,
+    redirect_stderr,
+    redirect_stdout,
+    suppress,
+)
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from graft.plan.sim_settings import Simulation
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
-from graft.sim.flow.interfaces import FlowMember
+from graft.sim.flow.interfaces import FlowMember, NotSimulated
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.flow.runs import FIRST
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
 from graft.sim.full.asyncio_loop import outside_trio
 from graft.sim.full.client import replacements, watch_run
-from graft.sim.full.environment import RunEnvironment
+from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.guards import guard_adapters, unguarded
-from graft.sim.full.idempotency import IdempotencyCheck
+from graft.sim.full.idempotency import RecoveryCheck
 from graft.sim.full.imports import importing
 from graft.sim.full.injectors import INJECTORS
 from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock, deterministic_trio
@@ -32,6 +43,7 @@ from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import shared_view
 from graft.sim.full.threads import SimulatedThreads
 from graft.sim.heap import Heap
+from graft.sim.in_process.nondeterminism import reading_in_tasks
 from graft.sim.patches import patched
 from graft.sim.raft.invariants import SharedLedger
 from graft.sim.rng import SplitMix, stream
@@ -61,7 +73,7 @@ class TrioTier:
         self._simulation: Simulation | None = None
         self._sandbox = Sandbox(lambda: shared_view.pristine(self._simulation))
         self._environment: RunEnvironment | None = None
-        self._is_reference = False  # the run only supplies state to compare with
+        self._script: Script | None = None  # if the run only supplies state to compare with
         self._is_watched = False  # until the client has seen the run finish
         self._is_abandoned: Callable[[], bool] = lambda: False
         self._finished = trio.Event()
@@ -93,15 +105,24 @@ class TrioTier:
         self._is_abandoned = lambda: world.is_abandoned
         if world.scenario.program is not None:  # a restart deletes steps, whose artifacts may then be collected
             self._artifact_rate = 0
-        if not simulation.real_steps:
+        if not simulation.has_real_steps:
             yield
             return
-        with watch_real_files(Path(simulation.base), simulation.environment.ignore) as watched:
-            self._environment = RunEnvironment(world, self._sandbox, watched)
-            yield
-        if not self._is_reference:
-            world.note_retried(call.name for call in self._environment.calls if call.follows_success)
-            for finding in IdempotencyCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
+        self._artifact_rate, self._sandbox.may_start_programs = 0, simulation.runs_all
+        with (
+            watch_real_files(Path(simulation.base), simulation.environment.ignore) as watched,
+            _discarded_output() if simulation.runs_all else nullcontext(),
+        ):
+            self._environment = RunEnvironment(world, self._sandbox, watched, self._script)
+            try:
+                yield
+            finally:
+                self._environment.restore_modules()
+        if self._script is None:
+            _check_runnable(self._environment)
+            if world.steps.functions is not None:
+                world.steps.functions.variables.restore()
+            for finding in RecoveryCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
                 world.checker.add(finding)
 
     @staticmethod
@@ -114,14 +135,14 @@ class TrioTier:
             yield
 
     @staticmethod
-    def _run_reference(scenario: Scenario, trial: FlowTrial) -> RunEnvironment:
-        world = FlowWorld(scenario, trial)
+    def _run_reference(scenario: Scenario, trial: FlowTrial, script: Script) -> FinishedRun:
+        world = FlowWorld(evolve(scenario, checks_replay=scenario.checks_replay and bool(trial.only)), trial)
         tier = world.cluster.tier
         assert isinstance(tier, TrioTier)
-        tier._is_reference = True
+        tier._script = script
         world.simulate()
         assert tier._environment is not None
-        return tier._environment
+        return tier._environment.finished
 
     def run(self, cluster: FlowCluster, begin: Callable[[], None], is_over: Callable[[], bool]) -> None:
         """Run the simulation, counting each loop iteration as an event. Raises `Stalled` or `UsageError`."""
@@ -140,17 +161,17 @@ class TrioTier:
         clock = VirtualClock(cluster, events, shuffler, self._stall)
         self._is_watched = stream(cluster.seed, "watcher").chance(WATCHED)
         with (
+            guard_adapters() if self._environment is None else reading_in_tasks(),
             self._sandbox,
             deterministic_trio(cluster, shuffler, self._threads),
             patched(replacements(self._processes)),
-            guard_adapters(self._abort),
         ):
             try:
                 trio.run(self._run, begin, start_load, clock=clock)
             except BaseExceptionGroup as group:
                 raise _first(group) from None
-            if (tasks := self._environment) and (self._is_reference or any(call.previous for call in tasks.calls)):
-                tasks.final = tasks.capture()
+            if self._environment is not None and self._sandbox.violation is None:
+                self._environment.finish()
         if self._error is not None:
             raise self._error
 
@@ -191,6 +212,38 @@ class TrioTier:
             except AssertionError as error:
                 self._abort(error)
             self._is_watched = False
+
+
+def _check_runnable(tasks: RunEnvironment) -> None:
+    """Raise `NotSimulated` if the baseline fails in a step that may only lack its real surroundings.
+
+    A command does not report what it was denied, and a function may have received invented values.
+    """
+    world = tasks.world
+    if not world.scenario.simulation.runs_all or world.injected or world.trial.variant is not None:
+        return
+    has_mocks = bool(world.steps.effects.nodes.keys() - world.steps.called)
+    for call in tasks.latest.values() if any(run.status == "failed" for run in world.runs) else ():
+        is_command = call.assignment.node.kind != "python"
+        if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
+            remedy = "it has no network, and can write only below the working directory"
+            remedy = remedy if is_command else "set the results of the mocked steps that it depends on"
+            raise NotSimulated(call.assignment.path, f"it fails without faults: {call.error[:300]}", remedy)
+
+
+@contextmanager
+def _discarded_output() -> Iterator[None]:
+    """Discard what tasks and their subprocesses print, which every run would repeat."""
+    with open(os.devnull, "w") as null, ExitStack() as stack:
+        for descriptor, own in ((1, sys.stdout), (2, sys.stderr)):
+            with suppress(OSError, ValueError, AttributeError):  # it is closed
+                own.flush()
+                stack.callback(os.close, saved := os.dup(descriptor))
+                stack.callback(os.dup2, saved, descriptor)
+                stack.callback(own.flush)
+                os.dup2(null.fileno(), descriptor)
+        with redirect_stdout(null), redirect_stderr(null):
+            yield
 
 
 def _first(error: BaseException) -> BaseException:

@@ -3,6 +3,8 @@
 Reading a clock is no bug in itself, since the flow may only log the time. So the sources are replaced rather than
 forbidden, and a replay gets other values. Every value derives from the seed, which makes a finding reproducible. It is
 recorded by source line, so that a further replay can vary a single line to find the one that matters.
+
+Real tasks get the same replacements, with values from their `TaskSources`.
 """
 
 from __future__ import annotations
@@ -12,14 +14,17 @@ import gc
 import os
 import random
 import sys
+import tempfile
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
 from datetime import UTC, date, datetime
-from types import ModuleType
-from typing import Any, Final, NamedTuple
+from functools import cache
+from types import FrameType, ModuleType
+from typing import Any, Final, NamedTuple, Protocol
 
 import graft.flow_runtime as flow_runtime
 from graft.sim.patches import Replacement, patched
@@ -32,6 +37,8 @@ DELAYS_SECONDS: Final = (2, 3_600, 86_400, 7 * 86_400, 800 * 86_400)  # the limi
 TICK_SECONDS: Final = 0.001  # between two readings of a clock
 MAX_ITEMS: Final = 10_000  # in a collection that is watched
 MAX_DEPTH: Final = 3
+_REAL_TIME_PACKAGES: Final = ("graft", "asyncio", "trio", "anyio", "concurrent", "multiprocessing", "subprocess")
+_CACHED_FUNCTION: Final = type(cache(int))
 _STATEFUL: Final = ("seed", "getstate", "setstate")
 
 
@@ -78,17 +85,38 @@ class Readings:
         return values[-1]
 
 
+class TaskSources(Protocol):
+    def now(self) -> float: ...
+    def seed(self) -> int: ...
+    def sleep(self, seconds: float) -> None: ...
+
+
+task_sources: Final[ContextVar[TaskSources | None]] = ContextVar("task_sources", default=None)
 _thread: Final = threading.local()
 
 
+def _sources_of(caller: FrameType) -> TaskSources | None:
+    """Return the sources of the current task, unless the caller really waits for the time that it measures."""
+    sources = task_sources.get()
+    return None if sources is None or _package_of(caller) in _REAL_TIME_PACKAGES else sources
+
+
+def _package_of(frame: FrameType) -> str:
+    name: str = frame.f_globals.get("__name__", "")
+    return name.partition(".")[0]
+
+
 def _substitute(source: str, fix: str, real: Any, simulate: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that calls `simulate(value, …)` for the code of a flow, and `real` for any other."""
+    """Return a function that calls `simulate(value, …)` for the code of a flow or a task, and otherwise `real`."""
+    is_seeded = source.startswith("random.")  # for a task, which may also seed that generator itself
 
     def substitute(*args: Any, **kwargs: Any) -> Any:
         readings, execution = getattr(_thread, "readings", None), flow_runtime.running.get()
-        caller = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
+        caller = _package_of(sys._getframe(1))
         if readings is None or execution is None or caller in ("graft", "logging"):
-            return real(*args, **kwargs)
+            if is_seeded or (sources := _sources_of(sys._getframe(1))) is None:
+                return real(*args, **kwargs)
+            return simulate(sources.now() if fix == CLOCK else sources.seed(), *args, **kwargs)
         described = ("uuid.uuid4()", UNIQUE) if caller == "uuid" else (source, fix)
         return simulate(readings.draw(Read(execution.user_line(), *described)), *args, **kwargs)
 
@@ -110,7 +138,33 @@ _FUNCTIONS: Final[list[Replacement]] = [
     (owner, name, _substitute(f"{owner.__name__}.{name}()".replace("random._", "os."), fix, getattr(owner, name), draw))
     for owner, name, fix, draw in _function_sources()
 ]
-_SUBSTITUTES: Final = {id(getattr(owner, name)): substitute for owner, name, substitute in _FUNCTIONS}
+
+
+def _for_tasks(owner: Any, name: str, simulate: Callable[..., Any]) -> Replacement:
+    real = getattr(owner, name)
+
+    def substitute(*args: Any, **kwargs: Any) -> Any:
+        sources = _sources_of(sys._getframe(1))
+        return real(*args, **kwargs) if sources is None else simulate(sources, real, *args, **kwargs)
+
+    return owner, name, substitute
+
+
+def _seed(sources: TaskSources, real: Any, rng: random.Random, a: Any = None, version: int = 2) -> None:
+    real(rng, sources.seed() if a is None else a, version)
+
+
+_TASK_FUNCTIONS: Final = [
+    _for_tasks(time, "sleep", lambda sources, real, seconds: sources.sleep(seconds)),
+    _for_tasks(time, "strftime", lambda sources, real, form, at=None: real(form, at or time.localtime(sources.now()))),
+    *(
+        _for_tasks(time, name, lambda sources, real, at=None: real(sources.now() if at is None else at))
+        for name in ("localtime", "gmtime", "ctime")
+    ),
+    _for_tasks(random.Random, "seed", _seed),
+    _for_tasks(tempfile, "_get_candidate_names", lambda sources, real: vars(tempfile)["_RandomNameSequence"]()),
+]
+_SUBSTITUTES: Final = {id(getattr(owner, name)): new for owner, name, new in (*_FUNCTIONS, *_TASK_FUNCTIONS)}
 _METHODS: Final = [
     (cls, name, classmethod(_substitute(f"{cls.__name__}.{name}()", CLOCK, vars(cls)[name], simulate)))
     for cls, name, simulate in (
@@ -139,19 +193,32 @@ def imported_sources(modules: Iterable[ModuleType]) -> list[Replacement]:
 
 
 @contextmanager
-def reading(readings: Readings, imported: list[Replacement]) -> Iterator[None]:
-    """Supply the clocks and random numbers of the flow that runs in the block."""
+def _substituted(functions: Iterable[Replacement]) -> Iterator[None]:
     originals = [(cls, name, vars(cls)[name]) for cls, name, _ in _METHODS]
-    _thread.readings = readings
     try:
         for method in _METHODS:
             _set_builtin_attribute(*method)
-        with patched((*_FUNCTIONS, *imported)):
+        with patched((*_FUNCTIONS, *functions)):
+            yield
+    finally:
+        for original in originals:
+            _set_builtin_attribute(*original)
+
+
+@contextmanager
+def reading(readings: Readings, imported: list[Replacement]) -> Iterator[None]:
+    """Supply the clocks and random numbers of the flow that runs in the block."""
+    _thread.readings = readings
+    try:
+        with _substituted(imported):
             yield
     finally:
         _thread.readings = None
-        for original in originals:
-            _set_builtin_attribute(*original)
+
+
+def reading_in_tasks() -> AbstractContextManager[None]:
+    """Make the code that has `task_sources` use them within the block."""
+    return _substituted(_TASK_FUNCTIONS)
 
 
 class ModuleState:
@@ -190,11 +257,18 @@ class ModuleState:
             names.update(name for name in after if name not in before or after[name] is not before[name])
         return sorted(names)
 
+    def value(self, name: str) -> Any:
+        """Return the current value of one of the `changed` variables."""
+        return next(vars(module)[name] for module, _ in self._modules.values() if name in vars(module))
+
     def restore(self) -> None:
         for module, before in self._modules.values():
             for name in _variables(module).keys() - before.keys():
                 delattr(module, name)
             vars(module).update(before)
+            for value in before.values():
+                if isinstance(value, _CACHED_FUNCTION) and value.__module__ == module.__name__:
+                    value.cache_clear()
         for _, part, items in self._parts.values():
             if not _is_same(_items(part), items):
                 part.clear()

@@ -14,7 +14,7 @@ import errno
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cache, lru_cache
 from pathlib import Path
@@ -181,20 +181,25 @@ class PreparedCommand(msgspec.Struct, frozen=True):
         return self.added.get("PATH", self.environment.get(b"PATH")) or os.defpath
 
 
-async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction) -> Any:
-    """Run the command and return the value of its output. Raises StepFailure."""
-    command = await prepare(attempt, action)
+ProcessRunner = Callable[[RunningAttempt, PreparedCommand, OutputCallback], Awaitable[int]]
+
+
+async def run_command(attempt: RunningAttempt, action: RunAction | ExecAction, run: ProcessRunner | None = None) -> Any:
+    """Run the command and return the value of its output. `run` replaces `run_process`. Raises StepFailure."""
+    command, run = await prepare(attempt, action), run or run_process
     if not attempt.assignment.state:
-        return await _run_prepared(attempt, action, command)
+        return await _run_prepared(attempt, action, command, run)
     path = await make_state_file(attempt)
     with removing(path):
         command.added[NAME] = str(path)
-        value = await _run_prepared(attempt, action, command)
+        value = await _run_prepared(attempt, action, command, run)
         attempt.update_state(read_state_file(path))
     return value
 
 
-async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction, command: PreparedCommand) -> Any:
+async def _run_prepared(
+    attempt: RunningAttempt, action: RunAction | ExecAction, command: PreparedCommand, run: ProcessRunner
+) -> Any:
     output_path = evaluate_path(attempt, action.output_path, "output_path")
     capture = Capture(attempt.assignment.max_result_bytes) if action.output in ("text", "lines", "json") else None
     tails = {"out": Tail(), "err": Tail()}
@@ -211,7 +216,7 @@ async def _run_prepared(attempt: RunningAttempt, action: RunAction | ExecAction,
 
     async with attempt.resources.process_slots:
         with nullcontext() if capture is None else capture.enforcing_limit():
-            status = await run_process(attempt, command, on_output)
+            status = await run(attempt, command, on_output)
     if status == 1 and attempt.assignment.is_check and (stderr := tails["err"].text()):
         # Most programs exit with 1 on errors. Unlike a negative `test` or `grep`, they also print a message.
         raise StepFailure("exit.1", f"the command wrote to standard error: {stderr.splitlines()[-1]}", stderr)

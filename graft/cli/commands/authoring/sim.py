@@ -71,8 +71,20 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
 
 @click.command("sim")
 @click.argument("flow", metavar="[FLOW]", required=False)
-@click.option("--seeds", metavar="N", callback=_seeds, help="Simulate N seeds, or the range A:B.  [default: 500]")
+@click.option(
+    "--seeds",
+    metavar="N",
+    callback=_seeds,
+    help="Simulate N seeds, or the range A:B.  [default: 500; with --real, fewer if they cover every crash point]",
+)
 @click.option("--seed", metavar="S", type=click.IntRange(0), help="Simulate one seed and print its trace.")
+@click.option(
+    "--real",
+    is_flag=True,
+    envvar="GRAFT_SIM_REAL",
+    show_envvar=True,
+    help="Run all Python tasks and commands in a sandbox, crash them at each effect and fail their requests.",
+)
 @click.option("--explore", is_flag=True, help="Try every single fault, and every pair in small flows.")
 @click.option(
     "--only", metavar="FAULTS", callback=_names, help="With --seed or --explore: inject only these, or `none`."
@@ -126,8 +138,9 @@ def command(
     Steps are mocked according to the flow's `[sim.mock]`. Each run is checked against the invariants in `[sim]` and
     several built-in ones. Exits with 1 if any is violated.
 
-    Only tasks with `real = true` execute. They run in a copy of the working directory, with outside writes, sockets
-    and subprocesses blocked. Where Linux has Landlock, that includes native code; the report says whether it did.
+    With --real, all Python tasks and commands execute; otherwise only tasks with `real = true`. They run in a copy of
+    the working directory, with outside writes and the network blocked. A run that succeeds after a fault must leave
+    the same files, rows and requests as one without faults. --real requires the kernel's confinement (Landlock).
 
     With --workload, no faults are injected. Recorded runs are replayed with their original arrival times and step
     durations on the given --members and --slots, to estimate queue times, slot utilization and cost.
@@ -161,7 +174,9 @@ def _run_workload(
     from graft.app.simulation.workloads import parse_slots, simulate_workload
     from graft.cli.render.capacity import capacity_lines, capacity_record
 
-    others = [name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict")]
+    others = [
+        name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict", "real")
+    ]
     if flow is not None or others:
         what = "a FLOW" if flow is not None else f"--{others[0]}"
         raise UsageError(

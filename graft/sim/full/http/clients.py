@@ -2,6 +2,8 @@
 
 Each library is patched just above its connections, so its redirects, cookies, authentication and decoding still run,
 while name resolution, proxies and TLS do not. A request that gets past these patches is blocked by the sandbox.
+
+A `Sender` fails with the errors of a socket, which each library turns into its own.
 """
 
 from __future__ import annotations
@@ -9,6 +11,8 @@ from __future__ import annotations
 import asyncio
 import http.client
 import io
+import sys
+import urllib.error
 import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
@@ -27,16 +31,17 @@ from graft.sim.patches import Replacement
 LATENCY_SECONDS: Final = 0.05  # of an asynchronous response, during which a member can crash
 
 
-def client_replacements() -> list[Replacement]:
-    """Return the patches for all installed clients, since a task may import one while it runs."""
+def client_replacements(*, imports: bool) -> list[Replacement]:
+    """Return the patches for the loaded clients. `imports` loads all, since a task may import one while it runs."""
+    find = _installed if imports else sys.modules.get
     patches = [_intercept(urllib.request.AbstractHTTPHandler, "do_open", _send_urllib)]
-    if (urllib3 := _installed("urllib3")) and not urllib3.__version__.startswith("1."):
+    if (urllib3 := find("urllib3")) and not urllib3.__version__.startswith("1."):
         patches.append(_intercept(urllib3.HTTPConnectionPool, "_make_request", partial(_send_urllib3, urllib3)))
         patches.append(_intercept(urllib3.HTTPSConnectionPool, "_prepare_proxy", lambda *_: None))
-    for httpx in filter(None, map(_installed, ("httpx", "httpx2"))):
+    for httpx in filter(None, map(find, ("httpx", "httpx2"))):
         patches.append(_intercept(httpx.HTTPTransport, "handle_request", partial(_send_httpx, httpx)))
         patches.append(_intercept(httpx.AsyncHTTPTransport, "handle_async_request", partial(_send_async_httpx, httpx)))
-    if aiohttp := _installed("aiohttp"):
+    if aiohttp := find("aiohttp"):
         patches.append(_intercept(aiohttp.TCPConnector, "_create_connection", _connect_aiohttp))
     return patches
 
@@ -76,7 +81,10 @@ def _parse(response: Response, method: str) -> Any:
 
 def _send_urllib(send: Sender, handler: Any, connection_class: Any, request: Any, **_: Any) -> Any:
     method, url = request.get_method(), request.full_url
-    response = _parse(send(Request(method, url, dict(request.header_items()), _read_body(request.data))), method)
+    try:
+        response = _parse(send(Request(method, url, dict(request.header_items()), _read_body(request.data))), method)
+    except ConnectionRefusedError as error:
+        raise urllib.error.URLError(error) from None
     response.url, response.msg = url, response.reason
     return response
 
@@ -85,7 +93,14 @@ def _send_urllib3(urllib3: Any, send: Sender, pool: Any, connection: Any, method
     host = f"[{pool.host}]" if ":" in pool.host else pool.host
     absolute = f"{pool.scheme}://{host}:{pool.port or connection.default_port}{url}" if url.startswith("/") else url
     request = Request(method, absolute, options.get("headers") or {}, _read_body(options.get("body")))
-    response = _parse(send(request), method)
+    try:
+        response = _parse(send(request), method)
+    except ConnectionRefusedError as error:
+        raise urllib3.exceptions.NewConnectionError(
+            connection, f"Failed to establish a new connection: {error}"
+        ) from error
+    except TimeoutError as error:
+        raise urllib3.exceptions.ReadTimeoutError(pool, url, "Read timed out.") from error
     return urllib3.HTTPResponse(
         body=response,
         headers=response.getheaders(),
@@ -102,7 +117,11 @@ def _send_urllib3(urllib3: Any, send: Sender, pool: Any, connection: Any, method
 
 
 def _send_httpx(httpx: Any, send: Sender, transport: Any, request: Any) -> Any:
-    response = send(Request(request.method, str(request.url), request.headers, request.read()))
+    try:
+        response = send(Request(request.method, str(request.url), request.headers, request.read()))
+    except OSError as error:
+        kinds = {ConnectionRefusedError: httpx.ConnectError, TimeoutError: httpx.ReadTimeout}
+        raise kinds.get(type(error), httpx.ReadError)(str(error), request=request) from error
     return httpx.Response(response.status, headers=response.framed_headers(), stream=httpx.ByteStream(response.body))
 
 
@@ -115,16 +134,16 @@ async def _send_async_httpx(httpx: Any, send: Sender, transport: Any, request: A
 
 async def _connect_aiohttp(send: Sender, connector: Any, request: Any, *_: Any) -> Any:  # noqa: ASYNC124 - awaited
     protocol = connector._factory()
-    protocol.connection_made(_MemoryTransport(send, str(request.url), protocol))
+    protocol.connection_made(_MemoryTransport(send, request, protocol))
     return protocol
 
 
 class _MemoryTransport(asyncio.Transport):
     """A connection that answers one aiohttp request."""
 
-    def __init__(self, send: Sender, url: str, protocol: asyncio.Protocol) -> None:
+    def __init__(self, send: Sender, request: Any, protocol: Any) -> None:
         super().__init__()
-        self._send, self._url, self._protocol = send, url, protocol
+        self._send, self._request, self._protocol = send, request, protocol
         self._loop, self._parser = asyncio.get_running_loop(), h11.Connection(h11.SERVER)
         self._head: h11.Request
         self._body = bytearray()
@@ -144,10 +163,15 @@ class _MemoryTransport(asyncio.Transport):
                 self._respond()
 
     def _respond(self) -> None:
-        request = Request(self._head.method.decode(), self._url, dict(self._head.headers), bytes(self._body))
+        url, aiohttp = str(self._request.url), sys.modules["aiohttp"]
+        request = Request(self._head.method.decode(), url, dict(self._head.headers), bytes(self._body))
         try:
             self._loop.call_later(LATENCY_SECONDS, self._deliver, self._send(request).encode())
-        except OperationBlocked:  # the sandbox reports it
+        except ConnectionRefusedError as error:
+            self._protocol.set_exception(aiohttp.ClientConnectorError(self._request.connection_key, error))
+        except TimeoutError as error:
+            self._protocol.set_exception(aiohttp.ServerTimeoutError(str(error)))
+        except (OperationBlocked, ConnectionResetError):  # the sandbox reports the former
             self.close()
 
     def _deliver(self, data: bytes) -> None:

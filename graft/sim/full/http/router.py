@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import threading
 from base64 import b64decode
 from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -15,14 +19,28 @@ from attrs import evolve
 
 from graft.errors import UsageError
 from graft.plan.sim_settings import MODELS, HttpRoute
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import CREATING
 from graft.sim.flow.models import Declined, StepEffect
+from graft.sim.flow.task_faults import (
+    AFTER_EFFECT,
+    LATE_RESPONSE,
+    LOST_RESPONSE,
+    OUTAGE,
+    OUTAGE_REQUESTS,
+    REFUSED,
+    REQUEST_FAILURES,
+    TIMEOUT,
+    UNAVAILABLE,
+)
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.http.asgi import AppServer
 from graft.sim.full.http.messages import Request, Response, Unanswered, normalize_url
 from graft.sim.full.imports import import_callable
 from graft.sim.full.sandbox import Sandbox
+from graft.sim.full.snapshots import Contents, Snapshot, snapshot_value
+from graft.sim.in_process.nondeterminism import ModuleState, TaskSources
 
 HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
 READS: Final = ("GET", "HEAD", "OPTIONS")
@@ -112,63 +130,113 @@ class Recording:
 # Routing
 
 
+def _route_hint(request: Request) -> str:
+    origin = "/".join(request.location.split("/")[:3])
+    return f'route it with [sim.http."{origin}"] app = "module:app", or to a `model` or a `recording`'
+
+
+def _public_attributes(value: Any) -> dict[str, Any]:
+    return {name: item for name, item in vars(value).items() if not name.startswith("_")}
+
+
+_ERRORS: Final[dict[str, Callable[[], OSError]]] = {
+    REFUSED: partial(ConnectionRefusedError, errno.ECONNREFUSED, "Connection refused"),
+    LOST_RESPONSE: partial(ConnectionResetError, errno.ECONNRESET, "Connection reset by peer"),
+    **dict.fromkeys((TIMEOUT, LATE_RESPONSE), partial(TimeoutError, "timed out")),
+}
+
+
 class HttpRouter:
     """The HTTP services of one run. Raises `UsageError` if one cannot be loaded.
 
-    A recording has no state, so `writes` substitutes for it: the data of each POST and PATCH, by URL and key.
+    A recording has no state, so the requests that would have changed it substitute for that. The state of an app is in
+    its files (`app_files`), and in the public variables of the project's modules that its requests change.
     """
 
-    def __init__(self, world: FlowWorld, sandbox: Sandbox) -> None:
-        self._world, self._sandbox = world, sandbox
+    def __init__(self, world: FlowWorld, sandbox: Sandbox, sources: TaskSources, variables: ModuleState) -> None:
+        self._world, self._sandbox, self._sources, self._variables = world, sandbox, sources, variables
         routes, base = world.scenario.simulation.environment.routes, Path(world.scenario.simulation.base)
         self._routes = {f"{normalize_url(route.prefix).rstrip('/')}/": route for route in routes}
         self._recordings = {route.recording: Recording(base / route.recording) for route in routes if route.recording}
         self._apps = {route.app: AppServer(import_callable(route.app, base)) for route in routes if route.app}
         self._lock = threading.Lock()  # a task may use a thread pool
-        self._sent = Counter[str]()  # by step path
         self._answers: dict[tuple[str, str], dict[str, Any]] = {}  # by model and step key, then by request key
-        self.writes: dict[str, dict[str, Any]] = {}
+        self._writes: dict[str, dict[str, Any]] = {}  # by URL, then by idempotency key
+        self._outages = Counter[tuple[TaskCall, str]]()  # the remaining failures, by URL
+        self._app_variables, self._changed_apps, self.app_files = set[str](), set[str](), set[str]()
+        self.is_in_app = False
 
     def send(self, call: TaskCall, request: Request) -> Response:
-        """Answer a request, or abort the simulation."""
+        """Answer a request, fail it with an OSError, or abort the simulation."""
         operation = f"sends {request.method} {request.location}"
+        modes = [mode for mode in REQUEST_FAILURES if request.method not in READS or mode not in AFTER_EFFECT]
+        if mode := call.before(operation, *modes):
+            call.strike(f"a failed request{call.effects[-1].line}: {operation[6:]} {REQUEST_FAILURES[mode]}")
+            self._outages[call, request.location] = {UNAVAILABLE: 1, OUTAGE: OUTAGE_REQUESTS}.get(mode, 0)
         with self._lock:
-            self._sent[call.path] += 1
-            try:
-                response = self._respond(call, request)
-            except (Unanswered, UsageError) as error:
-                self._sandbox.block(call.path, f"{operation}, but {error}", HINT)
+            response = Response(503, [("content-type", "text/plain")], b"Service Unavailable")
+            if self._outages[call, request.location]:
+                self._outages[call, request.location] -= 1
+            elif not mode or mode in AFTER_EFFECT:
+                try:
+                    response = self._respond(call, request)
+                except (Unanswered, UsageError) as error:
+                    hint = HINT if self._route(request) else _route_hint(request)
+                    self._sandbox.block(call.assignment.path, f"{operation}, but {error}", hint)
+            if mode in _ERRORS:
+                raise _ERRORS[mode]()
             self._world.log(f"`{call.path}` {operation}: {response.status}", call.member)
         return evolve(response, body=b"") if request.method == "HEAD" else response
 
     def close(self) -> None:
         for name, app in self._apps.items():
-            with self._sandbox.confine(name, None):
+            with self._sandbox.confine(name, None, self._sources):
                 app.close()
 
-    def _route(self, request: Request) -> HttpRoute:
+    def snapshot(self) -> Snapshot:
+        """Return the state of the recordings and apps. The user's `snapshot` replaces the variables of the latter."""
+        state = {url: Contents.of("request", map(repr, writes.values())) for url, writes in self._writes.items()}
+        for name in () if self._world.scenario.simulation.environment.snapshot else sorted(self._app_variables):
+            with suppress(TypeError, ValueError, RecursionError):
+                value = msgspec.to_builtins(self._variables.value(name), str_keys=True, enc_hook=_public_attributes)
+                state |= snapshot_value(f"app.{name}", value, depth=0)
+        return state
+
+    def gaps(self) -> Iterator[Gap]:
+        for app in () if self._app_variables or self.app_files - {""} else sorted(self._changed_apps):
+            hint = "keep it in a public variable of its module, or return it from a [sim] snapshot function"
+            yield Gap("real", app, f"the state of the app `{app}` was not found, and so not compared", hint)
+
+    def _route(self, request: Request) -> HttpRoute | None:
         prefixes = [prefix for prefix in self._routes if f"{request.location}/".startswith(prefix)]
-        if not prefixes:
-            raise Unanswered("no route matches")
-        return self._routes[max(prefixes, key=len)]
+        return self._routes[max(prefixes, key=len)] if prefixes else None
 
     def _respond(self, call: TaskCall, request: Request) -> Response:
-        route = self._route(request)
-        key = request.idempotency_key or f"{call.path}#{self._sent[call.path]}"
+        if (route := self._route(request)) is None:
+            raise Unanswered("no route matches")
+        key = request.idempotency_key or f"request-{self._sources.seed():016x}"
         if route.model:
             return self._call_model(route.model, call, request, key)
         if route.app:
             return self._call_app(route.app, request)
         response = self._recordings[route.recording].respond(request, call.served)
         if request.method in CREATING and response.status < 400:
-            self.writes.setdefault(request.location, {}).setdefault(key, request.data)
+            self._writes.setdefault(request.location, {}).setdefault(key, request.data)
+        elif request.method not in READS and response.status < 400:
+            self._writes.setdefault(request.location, {})[str(request.query)] = (request.method, request.data)
         return response
 
     def _call_app(self, name: str, request: Request) -> Response:
-        count = len(self._sandbox.threads)
-        with self._sandbox.confine(name, None):
-            response, error = self._apps[name].respond(request)
+        count, before, self.is_in_app = len(self._sandbox.threads), self._variables.changed(), True
+        try:
+            with self._sandbox.confine(name, None, self._sources):
+                response, error = self._apps[name].respond(request)
+        finally:
+            self.is_in_app = False
         del self._sandbox.threads[count:]  # they stay confined, but the task did not start them
+        self._app_variables.update(name for name in self._variables.changed() if name not in before and name[0] != "_")
+        if request.method not in READS:
+            self._changed_apps.add(name)
         if error is not None:
             self._world.log(f"the app {name} raises {type(error).__name__}: {error}")
         return response

@@ -1,0 +1,83 @@
+"""Faults inside real tasks, and faults that repeat a whole run.
+
+A fault-free run lists the effects of each task. Each way to disturb one is a point, named like `load:crash@3`. Its
+first trial has the seed of that run and no other fault, so it reaches exactly the same effect.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from graft.plan.sim_settings import REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
+from graft.sim.faults import Fault
+from graft.sim.rng import stream
+
+CRASH: Final = "crash"  # before an effect
+TORN: Final = "torn"  # during a write
+AFTER: Final = "after"  # at the line that follows an effect, which matters if native code runs there
+END: Final = f"{CRASH}@end"  # after the last line, before the result is recorded
+CRASHES: Final = (CRASH, TORN, AFTER)
+
+REFUSED: Final = "refused"
+UNAVAILABLE: Final = "503"
+TIMEOUT: Final = "timeout"
+OUTAGE: Final = "outage"
+LOST_RESPONSE: Final = "reset"
+LATE_RESPONSE: Final = "late"
+OUTAGE_REQUESTS: Final = 6  # more than a typical retry loop sends
+REQUEST_FAILURES: Final = {
+    UNAVAILABLE: "gets a 503",
+    LOST_RESPONSE: "takes effect, but its connection is reset",
+    LATE_RESPONSE: "takes effect, but times out",
+    REFUSED: "is refused",
+    TIMEOUT: "times out",
+    OUTAGE: f"gets a 503 up to {OUTAGE_REQUESTS} times",
+}
+AFTER_EFFECT: Final = (LOST_RESPONSE, LATE_RESPONSE)
+
+TASK_FAULT_NOUNS: Final = {TASK_CRASH: "crash point", REQUEST_FAILURE: "request failure"}
+PERMANENT: Final = 1000  # a failure count that outlasts any retry policy
+_NAME: Final = re.compile(rf"(.+):({END}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@[1-9][0-9]{{0,8}})")
+
+
+class TaskPoint(NamedTuple):
+    """A way to disturb an effect. Points with the same `site` and mode differ only in their item or iteration."""
+
+    fault: Fault
+    site: str
+
+
+def task_fault(path: str, operation: str) -> Fault:
+    """Return the fault for an operation such as `crash@3`, which counts the effects of the step's first attempt."""
+    kind = TASK_CRASH if operation.partition("@")[0] in CRASHES else REQUEST_FAILURE
+    return Fault(kind, name=f"{path}:{operation}", step=path, operation=operation)
+
+
+def step_error(path: str) -> Fault:
+    return Fault("step_error", name=f"{path}:step_error", step=path, times=PERMANENT)
+
+
+def named_faults(names: Iterable[str]) -> Iterator[Fault]:
+    """Yield the faults among `names` that do not depend on a seed."""
+    for name in sorted(names):
+        if match := _NAME.fullmatch(name):
+            yield task_fault(match[1], match[2])
+        elif name.endswith(":step_error"):
+            yield step_error(name.rpartition(":")[0])
+        elif name in RUN_FAULTS:
+            yield Fault(name, name=name)
+
+
+def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, int, int]]:
+    """Rank points by name, so that any prefix is a good sample: every site comes once before any comes twice."""
+    shuffled = list(enumerate(points))
+    stream(0, "points").shuffle(shuffled)
+    modes, seen, ranks = (*CRASHES, *REQUEST_FAILURES), Counter[tuple[str, str]](), {}
+    for position, (fault, site) in shuffled:
+        mode = fault.operation.partition("@")[0]
+        ranks[fault.name] = (seen[site, mode], modes.index(mode), position)
+        seen[site, mode] += 1
+    return ranks

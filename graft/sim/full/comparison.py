@@ -1,0 +1,144 @@
+"""Comparison of a snapshot with those of several runs without faults.
+
+Those runs have other random numbers, clocks and orders of concurrent steps, so they show what may vary. A word that
+does not occur in all of them, such as a generated id, matches any word. If a part still differs between them, only its
+size is compared. If even that differs, it is not compared.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import islice
+from os.path import commonprefix
+from typing import Final
+
+from attrs import Factory, define, evolve, frozen
+
+from graft.formatting import counted
+from graft.sim.full.snapshots import BYTE, DELETED_FILES, NEW_FILES, Contents, Snapshot
+
+ANY: Final = "<varies>"
+EXCERPT: Final = 80  # characters
+MAX_MATCHES: Final = 1000  # items that are matched one by one
+_WORD: Final = re.compile(r"[\w.+:-]*\w")
+
+
+@frozen
+class Difference:
+    """A part of the state that is not as expected. `missing` and `extra` are examples, or ""."""
+
+    name: str
+    expected: Contents
+    actual: Contents
+    missing: str
+    extra: str
+
+    @property
+    def growth(self) -> int:
+        return self.actual.items.total() - self.expected.items.total()
+
+    @property
+    def is_damaged(self) -> bool:
+        """True if a file has lost its format, or the end of its unknown one."""
+        is_other_format = self.actual.unit != self.expected.unit and self.growth <= 0
+        return is_other_format or self.actual.unit == BYTE
+
+    def describe(self) -> str:
+        actual, expected = self.actual.items.total(), self.expected.items.total()
+        if self.is_damaged:
+            return f"left {self.name} incomplete"
+        if self.name in (NEW_FILES, DELETED_FILES) and self.growth:
+            example = f"such as {self.extra}" if self.growth > 0 else f"without {self.missing}"
+            return f"left {counted(actual, self.name.removesuffix('s'))} instead of {expected}, {example}"
+        if self.growth:
+            return f"left {counted(actual, self.actual.unit)} instead of {expected} in {self.name}"
+        start = max(0, len(commonprefix([self.extra, self.missing])) - EXCERPT // 2)  # noqa: RUF071 - not paths
+        return f"left {excerpt(self.extra, start)} instead of {excerpt(self.missing, start)} in {self.name}"
+
+
+def excerpt(text: str, start: int = 0) -> str:
+    return f"{'…' if start else ''}{text[start : start + EXCERPT]}{'…' if len(text) > start + EXCERPT else ''}"
+
+
+@define
+class Comparison:
+    """The differences, and the parts that differ but cannot be judged: `unstable` ones, and `unknown` formats."""
+
+    differences: list[Difference] = Factory(list)
+    unstable: list[str] = Factory(list)
+    unknown: list[str] = Factory(list)
+
+
+def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Container[str] = ()) -> Comparison:
+    """Compare snapshots. `unfinished` holds the files that a task had open for writing when it crashed."""
+    comparison = Comparison()
+    if actual in references:
+        return comparison
+    stable = _common_words(references)
+    *groups, own = (_by_stable_name(snapshot, stable) for snapshot in (*references, actual))
+    names = {_mask(name, stable): name for snapshot in (actual, *references) for name in snapshot}
+    for key in sorted(names, key=lambda key: (key not in (NEW_FILES, DELETED_FILES), key)):
+        empty = evolve(next(group[key] for group in (*groups, own) if key in group), items=Counter())
+        expected, found = [group.get(key, empty) for group in groups], own.get(key, empty)
+        first, sizes = expected[0], {contents.items.total() for contents in expected}
+        if any(contents.items == found.items for contents in expected):
+            continue
+        if first.unit == BYTE and not (found.file in unfinished and found.items.total() < min(sizes)):
+            comparison.unknown.append(names[key])
+        elif len(sizes) > 1 and first.unit != BYTE:
+            comparison.unstable.append(names[key])
+        elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
+            comparison.differences.append(Difference(names[key], first, found, *examples))
+    return comparison
+
+
+def _common_words(collections: Iterable[Iterable[str]]) -> set[str]:
+    return set.intersection(*({word for item in items for word in _WORD.findall(item)} for items in collections))
+
+
+def _mask(text: str, stable: Container[str]) -> str:
+    return _WORD.sub(lambda word: word[0] if word[0] in stable else ANY, text)
+
+
+def _by_stable_name(snapshot: Snapshot, stable: Container[str]) -> Snapshot:
+    """Merge the parts whose names differ only in words that vary, such as files that are named after the time."""
+    groups: Snapshot = {}
+    for name, contents in snapshot.items():
+        other = groups.get(key := _mask(name, stable))
+        groups[key] = contents if other is None else evolve(other, items=other.items + contents.items)
+    return groups
+
+
+def _mismatch(references: Sequence[Counter[str]], actual: Counter[str]) -> tuple[str, str] | None:
+    """Return examples of a missing and an extra item, or None if `actual` is one of the possible results."""
+    stable = _common_words(references)
+    first, *others, own = (_masked(items, stable) for items in (*references, actual))
+    if actual.total() == first.total() and any(other != first for other in others):
+        return None
+    surplus = own - first
+    extra = Counter({item: surplus[masked] for item in actual if (masked := _mask(item, stable)) in surplus})
+    missing = list(_unmatched(first - own, extra))
+    if actual.total() == first.total() and not missing:
+        return None
+    return min(missing, default=""), min(+extra, default="")
+
+
+def _masked(items: Counter[str], stable: Container[str]) -> Counter[str]:
+    masked = Counter[str]()
+    for item, count in items.items():
+        masked[_mask(item, stable)] += count
+    return masked
+
+
+def _unmatched(templates: Counter[str], items: Counter[str]) -> Iterator[str]:
+    """Yield the templates for which no item is left. A varying word may happen to equal a stable one."""
+    for template in islice(templates.elements(), MAX_MATCHES):
+        pattern = re.compile(f"(?>{_WORD.pattern})".join(map(re.escape, template.split(ANY))))
+        candidates = (item for item, count in items.items() if count and pattern.fullmatch(item))
+        match = next(candidates, None) if ANY in template else None
+        if match is None:
+            yield template
+        else:
+            items[match] -= 1

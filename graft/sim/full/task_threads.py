@@ -1,0 +1,95 @@
+"""Threads for synchronous tasks, so that they can pause in virtual time.
+
+Only one thread runs at any moment: the simulator waits while a task runs, and a task waits while it is paused. The
+order of events is therefore the same in every replay.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Any, Final
+
+import outcome
+import trio
+
+from graft.sim.flow.interfaces import NotSimulated
+from graft.sim.full.calls import TaskCall
+from graft.sim.full.effects import holds_lock
+from graft.sim.full.sandbox import unconfined
+
+MAX_PAUSES: Final = 100  # of one call; each costs as much as a step
+CHECK_SECONDS: Final = 1.0  # in real time, between checks of whether a thread is blocked
+IDLE_CPU_SECONDS: Final = 0.01
+MAX_BLOCKED_CHECKS: Final = 60
+
+
+class TaskThread:
+    """The thread of one call. `paused` is shared by all threads of a run."""
+
+    def __init__(self, call: TaskCall, paused: list[TaskThread]) -> None:
+        self._call, self._paused = call, paused
+        self._turn, self._yielded = threading.Semaphore(0), threading.Semaphore(0)
+        self._ident: int | None = None
+        self._pauses_left, self._pause_seconds = MAX_PAUSES, 0.0
+        self._result: outcome.Outcome[Any] | None = None
+        call.pause, call.abandon = self._pause, self._abandon
+
+    async def run(self, function: Callable[[], Any]) -> Any:
+        """Return the result of `function()`. If this is cancelled, the function runs to its end, as in a worker."""
+        context = copy_context()
+        with unconfined():
+            threading.Thread(target=context.run, args=[self._main, function], daemon=True).start()
+        try:
+            while not self._resume():  # noqa: ASYNC110 - the task asked for this pause
+                await trio.sleep(self._pause_seconds)
+        except trio.Cancelled:
+            self._hurry()
+            raise
+        assert self._result is not None
+        return self._result.unwrap()
+
+    def _main(self, function: Callable[[], Any]) -> None:
+        self._ident = threading.get_ident()
+        self._turn.acquire()
+        self._result = outcome.capture(function)
+        self._yielded.release()
+
+    def _pause(self, seconds: float) -> bool:
+        if threading.get_ident() != self._ident or not self._pauses_left or holds_lock(self._call):
+            return False
+        self._pauses_left, self._pause_seconds = self._pauses_left - 1, seconds
+        self._paused.append(self)
+        self._yielded.release()
+        self._turn.acquire()
+        self._paused.remove(self)
+        return True
+
+    def _abandon(self) -> None:
+        if threading.get_ident() == self._ident:
+            self._result = outcome.Value(None)
+            self._yielded.release()
+            threading.Event().wait()
+
+    def _hurry(self) -> None:
+        self._pauses_left = 0
+        self._resume()
+
+    def _resume(self) -> bool:
+        """Run the thread until it pauses, and return whether it has finished. Raises `NotSimulated`."""
+        if self._result is not None:
+            return True
+        self._turn.release()
+        checks, cpu_seconds = 0, time.process_time()
+        while not self._yielded.acquire(timeout=CHECK_SECONDS):
+            is_blocked = -cpu_seconds + (cpu_seconds := time.process_time()) < IDLE_CPU_SECONDS
+            checks = checks + 1 if is_blocked else 0
+            if is_blocked and self._paused and not self._call.has_started_program:
+                self._paused[0]._hurry()  # it may hold a `threading.Lock`
+            elif checks == MAX_BLOCKED_CHECKS:
+                self._call.is_killed, self._pauses_left = True, 0
+                reason = f"it blocks for more than {MAX_BLOCKED_CHECKS * CHECK_SECONDS:g} s of real time"
+                raise NotSimulated(self._call.assignment.path, reason, "wait with `time.sleep`, which takes no time")
+        return self._result is not None
