@@ -1,11 +1,16 @@
-"""CPU cost of `graft sim`: seed throughput in both tiers, an idle cluster, and the gallery."""
+"""CPU cost of `graft sim`: seed throughput in both tiers, an idle cluster, crash points, and the gallery.
+
+`--crash-points` measures only those.
+"""
 
 from __future__ import annotations
 
 import json
+import os
 import resource
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 from typing import Final
@@ -25,6 +30,20 @@ FIVE_STEPS: Final = "graft = 1\nname = 'five'\n[nodes.n0]\nrun = 'true'\n" + "".
     f"[nodes.n{number + 1}]\nrun = 'true'\nneeds = ['n{number}']\n" for number in range(4)
 )
 IDLE_SECONDS: Final = 60
+PANDAS: Final = """
+import os, graft
+
+@graft.task
+def export() -> None:
+    import pandas
+    for day in range(5):
+        pandas.DataFrame({"day": day, "cents": range(100)}).to_csv("part.tmp")
+        os.replace("part.tmp", f"{day}.csv")
+
+@graft.flow
+def nightly():
+    export()
+"""
 
 
 def seeds_a_second(sim: FlowSimulator, seeds: int) -> float:
@@ -62,7 +81,23 @@ def hunt(flow: Path) -> tuple[float, int]:
     return seconds, min(len(finding["faults"]) for finding in findings)
 
 
+def crash_point_seconds() -> float:
+    """Return the time for each crash point of a task that imports pandas, without the start of the command."""
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "flow.py").write_text(PANDAS)
+        command = [sys.executable, "-m", "graft", "sim", "flow.py", "--real", "--json", "--seeds", "80"]
+        variables = os.environ | {"GRAFT_SIM_CONFINE": "partial"}
+        summary = json.loads(
+            subprocess.check_output([*command, "--faults", "task_crash"], cwd=directory, env=variables)
+        )
+    assert summary["faults"]["task_crash"] == 60, summary
+    return float(summary["seconds"] / 60)
+
+
 def main() -> None:
+    row("a crash point of a task that imports pandas", f"{crash_point_seconds() * 1000:.0f} ms")
+    if "--crash-points" in sys.argv:
+        return
     compiled = compile_text(FIVE_STEPS)
     cores = FlowSimulator.of(compiled.plan, compiled.simulation)
     members = FlowSimulator.of(compiled.plan, compiled.simulation, tier.TrioTier)

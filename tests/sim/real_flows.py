@@ -1,6 +1,6 @@
 """Flows with real tasks, written to the working directory."""
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from textwrap import indent
 
@@ -54,18 +54,19 @@ def unchanged(root=None):
         assert project_bytes(root) == before
 
 
-def real_flow(body, *, module="", node="", sim="", tier=None, faults=(), mock="real = true", real=False):
+def real_flow(body, *, module="", node="", sim="", tier=None, faults=(), mock="real = true", **options):
     """Return the simulator of a flow whose real step `load` has the given body."""
     keyword = "async def" if "await " in body else "def"
     Path("real_code.py").write_text(f"{HEADER}{module}\n{keyword} load(ctx, item: int = 0):\n{indent(body, '    ')}\n")
     Path("flow.toml").write_text(
         f"[nodes.load]\npython = 'real_code:load'\n{node}\n[sim]\n{sim}\n[sim.mock.load]\n{mock}"
     )
-    return simulator_of("flow.toml", tier=tier, faults=faults, real=real)
+    return simulator_of("flow.toml", tier=tier, faults=faults, **{"real": False} | options)
 
 
-def simulator_of(flow, *, tier=None, faults=(), real=True):
-    with unchanged():
+def simulator_of(flow, *, tier=None, faults=(), real=True, escapes=False):
+    """Return the simulator of a flow. If it `escapes`, it changes real files on purpose."""
+    with nullcontext() if escapes else unchanged():
         return TestedFlow.of(flow, 1, faults, tier, real=real).simulator
 
 

@@ -28,7 +28,8 @@ async def queries():
     import aiosqlite, sqlite3
     class Closing(sqlite3.Connection):  # the simulator aborts this task before it can close the database
         def __del__(self):
-            self.close()
+            with contextlib.suppress(sqlite3.Error):
+                self.close()
     async with aiosqlite.connect(":memory:", factory=Closing, check_same_thread=False) as database:
         await database.execute("select 1")
 """

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 import time
@@ -174,6 +173,23 @@ def test_simulation_terminates_if_no_member_restarts(monkeypatch: pytest.MonkeyP
     assert "all members are down" in simulate_late_crash(0).findings[0].text
 
 
+def test_an_injected_timeout_takes_few_events() -> None:
+    sim = simulator("[nodes.a]\nrun = 'a'\neffect = 'pure'\ntimeout = '1h'\n[sim.mock.a]\nerrors = ['timeout']")
+    result = sim.run_seed(0, frozenset(["a#1"]))
+    assert (result.error.partition(":")[0], result.findings, result.coverage.gaps) == ("timeout", (), set())
+
+
+def test_a_limit_of_the_simulator_is_a_gap() -> None:
+    result = simulator("[nodes.rest]\nsleep = '500d'").baseline
+    assert (result.findings, [gap.kind for gap in result.coverage.gaps]) == ((), ["limit"])
+
+
+def test_a_put_may_repeat_although_it_has_an_undo() -> None:
+    put = "[nodes.a]\nhttp = { method = 'PUT', url = 'http://x.example' }\nretry = {}\nundo = { run = 'b' }"
+    result = simulator(put).replay(FlowTrial(0, (Fault("lost_reply", name="1", step="a", times=1),)))
+    assert (result.status, result.repeated, result.findings) == ("succeeded", ("a",), ())
+
+
 def test_long_sleep_takes_few_events() -> None:
     calm = simulator(
         "graft = 1\nname = 'f'\n[nodes.rest]\nsleep = '30d'\n[nodes.ring]\nneeds = ['rest']\nrun = 'ring'"
@@ -204,22 +220,6 @@ def test_real_step_function_runs_in_virtual_time(tmp_path: Path) -> None:
     assert sim.baseline.story[-1].at_us > 86_400 * 1_000_000
 
 
-PAST_THE_ADAPTERS = [
-    ("time.time()", "reads the real clock (time.time)"),
-    ("random.random()", "draws real random numbers (random.random)"),
-    ("threading.Thread(target=int).start()", "starts a thread (Thread.start)"),
-]
-
-
-@pytest.mark.parametrize(("call", "message"), PAST_THE_ADAPTERS)
-def test_step_that_bypasses_the_adapters_is_reported(tmp_path: Path, call: str, message: str) -> None:
-    (tmp_path / "reaching.py").write_text(f"import random, threading, time\n\nasync def act() -> None:\n    {call}\n")
-    text = "graft = 1\nname = 'f'\n[nodes.a]\npython = 'reaching:act'\n[sim.mock.a]\nreal = true"
-    compiled = compile_text(text, filename="flow.toml", base=tmp_path)
-    with pytest.raises(UsageError, match=re.escape(f"`a` cannot be simulated: reaching, line 4, {message}")):
-        FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
-
-
 def called(tmp_path: Path, module: str, body: str) -> FlowSimulator:
     (tmp_path / f"{module}.py").write_text(f"import time, trio\n\nasync def act(ctx) -> None:\n{body}")
     text = f"graft = 1\nname = 'f'\n[nodes.a]\npython = '{module}:act'\nheartbeat = '1m'\n[sim.mock.a]\nreal = true"
@@ -227,9 +227,9 @@ def called(tmp_path: Path, module: str, body: str) -> FlowSimulator:
     return FlowSimulator.of(compiled.plan, compiled.simulation, TrioTier)
 
 
-def test_swallowed_fence_error_is_still_reported(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="`a` cannot be simulated: catching, line 5, reads the real clock"):
-        called(tmp_path, "catching", "    try:\n        time.time()\n    except Exception:\n        pass\n")
+def test_step_function_reads_the_simulated_clock(tmp_path: Path) -> None:
+    body = "    start = time.time()\n    await trio.sleep(50)\n    assert round(time.time() - start) == 50\n"
+    assert called(tmp_path, "timing", body).baseline.status == "succeeded"
 
 
 def test_step_function_may_send_heartbeats(tmp_path: Path) -> None:
@@ -302,7 +302,14 @@ def test_core_tier_rejects_full_disk() -> None:
         FlowSimulator.of(compiled.plan, compiled.simulation)
 
 
-@pytest.mark.parametrize(("call", "message"), PAST_THE_ADAPTERS)
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        ("time.time()", "reads the real clock (time.time)"),
+        ("random.random()", "draws real random numbers (random.random)"),
+        ("threading.Thread(target=int).start()", "starts a thread (Thread.start)"),
+    ],
+)
 def test_graft_code_that_bypasses_the_adapters_is_reported(call: str, message: str) -> None:
     module, _, rest = call.partition(".")
     real = edit(

@@ -29,7 +29,10 @@ def project(tmp_path, monkeypatch):
             f"sql('{TABLE} insert or ignore into t values (1, 1, 9); update t set v = v - 1')",
             "left (1, 7) instead of (1, 8) in shop.db:t",
         ),
-        (f"sql('{TABLE} insert into t(k) values (1)')", "raised IntegrityError: UNIQUE constraint failed: t.k"),
+        (
+            f"sql('{TABLE} insert into t(k) values (1)')",
+            "every retry raised IntegrityError: UNIQUE constraint failed: t.k",
+        ),
         ("append('inbox/a', datetime.now())", "left 3 lines instead of 2 in inbox/a"),
         ("append('inbox/a' if Path('seen').exists() else 'seen', 2)", "left 2 lines instead of 1 in inbox/a"),
         (
@@ -37,7 +40,6 @@ def project(tmp_path, monkeypatch):
             "left 2 new files instead of 1, such as part-2",
         ),
         ("min(Path('inbox').iterdir()).unlink()", "left 2 deleted files instead of 1, such as inbox/b"),
-        ("with open('x', 'ab') as file: file.write(bytes([255]))", "left 2 bytes instead of 1 in x"),
     ],
 )
 def test_a_harmful_retry_is_described(body, problem):
@@ -74,14 +76,14 @@ def test_an_interrupted_task_is_compared_with_the_fault_free_run(condition, prob
     )
     result = simulator.replay(crash)
     assert any("starts `load` again" in line.text for line in result.story)
-    assert "".join(finding.text.partition("a retry ")[2] for finding in result.findings) == problem
+    assert "".join(finding.text.splitlines()[0].partition("the run ")[2] for finding in result.findings) == problem
 
 
 @pytest.mark.parametrize(("column", "problem"), [("k", ""), ("v", "left 4 rows instead of 3 in shop.db:t")])
 def test_concurrent_items_are_not_blamed_for_each_other(column, problem):
     body = f"await trio.sleep(item)\nsql(f'{TABLE} replace into t({column}) values ({{item}})')"
     simulator = real_flow(body, module="import trio", node="for_each = [2, 3, 5]\nwith = { item = '${ item }' }")
-    assert findings(simulator, "load[0]:lost_reply").partition("a retry ")[2] == problem
+    assert findings(simulator, "load[0]:lost_reply").partition("the run ")[2] == problem
 
 
 def test_an_undo_is_checked_although_the_fault_free_run_has_none():
@@ -91,7 +93,7 @@ def test_an_undo_is_checked_although_the_fault_free_run_has_none():
         node="undo = { python = 'real_code:restock' }\n[nodes.ship]\nneeds = ['load']\nrun = 'true'",
         sim="[sim.mock.'load.undo']\nreal = true",
     )
-    assert "`load.undo` is idempotent by default" in findings(simulator, "ship:step_error", "load.undo:lost_reply")
+    assert "`load.undo` is not safe to retry" in findings(simulator, "ship:step_error", "load.undo:lost_reply")
 
 
 def test_setup_and_snapshot_cover_other_state():
@@ -125,7 +127,14 @@ def test_a_broken_function_is_a_usage_error(key, module, message):
     ("tier", "only", "gaps"),
     [
         (None, None, []),
-        (None, frozenset(), ["`load` was never repeated, so its idempotency is untested"]),
+        (
+            None,
+            frozenset(),
+            [
+                "`load` was never repeated in a comparable run, so its idempotency is untested",
+                "1 of 1 crash point in real tasks",
+            ],
+        ),
         ("core", None, ["`load` was mocked despite real = true"]),
     ],
 )

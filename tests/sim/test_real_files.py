@@ -56,7 +56,7 @@ def test_an_existing_duckdb_file_is_compared_by_rows(statement, problem):
     before = Path("log.duckdb").read_bytes()
     script = f"create or replace table other as select 1; {statement}"
     simulator = real_flow(f"with duckdb.connect('log.duckdb') as db: db.execute('{script}')", module="import duckdb")
-    assert findings(simulator).partition("a retry ")[2] == problem
+    assert findings(simulator).partition("the run ")[2] == problem
     assert Path("log.duckdb").read_bytes() == before
 
 
@@ -72,7 +72,8 @@ def test_a_run_starts_with_the_original_files_and_only_changes_are_copied_again(
     assert findings(simulator) == ""
     module = sys.modules["real_code"]
     assert module.STARTS[0][1:] == ("1\n", "2\n")
-    assert module.STARTS[1:] == module.STARTS[:1]
+    assert len(module.STARTS) > 1
+    assert all(start == module.STARTS[0] for start in module.STARTS)
     assert len(module.STAMPS) == 1
 
 
@@ -100,11 +101,12 @@ def test_native_code_can_read_the_rest_of_the_repository(root):
 @pytest.mark.parametrize("name", ["top", "data/deep/new", "tree/leaf"])
 def test_a_change_to_a_real_file_stops_the_simulation(name):
     with pytest.raises(UsageError, match=f"real files changed: {os.path.realpath(name)}\n"):
-        real_flow(f"native_append(Path(__file__).parent / {name!r})", module=NATIVE)
+        real_flow(f"native_append(Path(__file__).parent / {name!r})", module=NATIVE, escapes=True)
 
 
 def test_an_ignored_real_file_may_change():
-    real_flow("native_append(Path(__file__).parent / 'a.log')", module=NATIVE, sim="ignore = ['*.log']")
+    real_flow("native_append(Path(__file__).parent / 'a.log')", module=NATIVE, sim="ignore = ['*.log']", escapes=True)
+    assert Path("a.log").exists()
 
 
 def test_a_database_that_an_import_left_open_is_refused():

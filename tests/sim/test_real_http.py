@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from graft.errors import InvalidFlow, UsageError
-from tests.sim.real_flows import findings, real_flow
+from tests.sim.real_flows import findings, problems, real_flow, sweep_tasks
+from tests.support.matrices import release_unless
 
 CLIENTS = {
     "urllib": "from urllib.request import Request, urlopen\n"
@@ -132,7 +133,7 @@ def test_a_retry_gets_the_same_recorded_sequence(url):
 @pytest.mark.parametrize("headers", ["{}", KEYED])
 def test_a_recorded_post_may_repeat_only_with_its_key(url, headers):
     write_recording(url, "POST", {"id": "ch_1"})
-    problem = findings(routed(url, "recording = 'api.har'", charge("urllib", headers))).partition("a retry ")[2]
+    problem = findings(routed(url, "recording = 'api.har'", charge("urllib", headers))).partition("the run ")[2]
     assert problem == ("" if headers == KEYED else f"left 2 requests instead of 1 in {url}")
 
 
@@ -156,3 +157,65 @@ def test_a_bad_route_is_explained(url, route, error, message):
     write_recording(url, "GET", 1)
     with pytest.raises(error, match=message):
         routed(url, route, charge("urllib"))
+
+
+# Failed requests
+
+ERRORS = {
+    "urllib": ["URLError", "TimeoutError", "ConnectionResetError"],
+    "requests": ["ConnectionError", "ReadTimeout", "ConnectionError"],
+    "httpx2": ["ConnectError", "ReadTimeout", "ReadError"],
+    "httpx2 on asyncio": ["ConnectError", "ReadTimeout", "ReadError"],
+    "aiohttp": ["ClientConnectorError", "ServerTimeoutError", "ServerDisconnectedError"],
+}
+
+
+@pytest.mark.parametrize("client", ERRORS)
+def test_a_client_raises_its_own_errors(url, client):
+    simulator = routed(url, "model = 'payments'", charge(client))
+    for mode, error, charges in zip(("refused", "timeout", "reset"), ERRORS[client], (0, 0, 1), strict=True):
+        result = simulator.run_seed(0, frozenset([f"load:{mode}@1"]))
+        assert (result.error.partition(":")[0], result.findings) == (f"python.{error}", ())
+        assert len(result.world["payments"]["charges"]) == charges
+
+
+PAY = (
+    "for n in range(3):\n    try:\n"
+    "        requests.post(URL, json=DATA, headers={'Idempotency-Key': %s})%s\n        return\n"
+    "    except requests.RequestException: pass\n%s"
+)
+CHECK, GIVE_UP = ".raise_for_status()", "raise RuntimeError"
+PAYMENTS = [
+    (PAY % ("f'{ctx.idempotency_key}/{n}'", CHECK, GIVE_UP), "", "takes effect, but its connection is reset"),
+    (PAY % ("ctx.idempotency_key", CHECK, GIVE_UP), "", ""),
+    (PAY % ("ctx.idempotency_key", "", GIVE_UP), "", "mishandles a failed request: the run left 0 items instead of 1"),
+    (PAY % ("ctx.idempotency_key", CHECK, ""), "", "gets a 503 up to 6 times"),
+    (PAY % ("ctx.idempotency_key", CHECK, ""), "may_fall_back = true", ""),
+]
+
+
+@pytest.mark.parametrize("case", release_unless(range(len(PAYMENTS)), lambda case: case != 2))
+def test_each_request_fails_in_turn(url, case):
+    body, mock, problem = PAYMENTS[case]
+    text = problems(routed(url, "model = 'payments'", body, module="import requests", mock=f"real = true\n{mock}"))
+    assert problem in text
+    assert bool(text) == bool(problem)
+
+
+def test_a_swallowed_error_may_change_only_the_outputs(url):
+    write_recording(url, "GET", 7)
+    body = "import requests\nreply = requests.get(URL)\nreturn reply.json() if reply.ok else 0"
+    simulator = routed(url, "recording = 'api.har'", body, node="[outputs]\nrate = '${ load.out }'")
+    assert findings(simulator, "load:503@1").endswith("left rate: 0 instead of rate: 7 in the outputs")
+    assert [symptom.kind for symptom in sweep_tasks(simulator).symptoms] == ["request"]
+
+
+@pytest.mark.slow
+def test_real_compares_the_public_variables_of_an_app(url, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", "0")
+    app = (
+        "from fastapi import FastAPI\napp, CHARGES, _LOG = FastAPI(), [], []\n@app.post('/charges')\n"
+        "def charge(data: dict):\n    _LOG.append(1); CHARGES.append(data); return {'id': 'ch_1'}"
+    )
+    simulator = routed(url, "app = 'real_code:app'", charge("requests"), module=app, real=True)
+    assert findings(simulator).endswith("left 2 items instead of 1 in app.CHARGES")

@@ -36,9 +36,9 @@ def test_peak_counts_concurrent_attempts(tier, limit, rules):
     ("text", "expected"),
     [
         (f"w = {{ {REVIEW} }}\na.run = 'a'", [("a", True)]),
-        ("w.sleep = '1h'\na.run = 'a'", [("a", False)]),
+        ("w.sleep = '1h'\na.run = 'a'", []),
         (f"g.nodes.w = {{ {REVIEW} }}\ng.nodes.a.run = 'a'", [("g/a", True)]),
-        (f"g.nodes.w = {{ {REVIEW} }}\ng.nodes.a.run = 'a'\nb = {{ run = 'b', needs = ['g'] }}", [("g/a", False)]),
+        (f"g.nodes.w = {{ {REVIEW} }}\ng.nodes.a.run = 'a'\nb = {{ run = 'b', needs = ['g'] }}", []),
         (f"w = {{ {REVIEW} }}\na.run = 'a'\nb = {{ run = 'b', needs = ['w'] }}", []),
         (f"w = {{ {REVIEW}, needs = ['b'] }}\na.run = 'a'\nb = {{ run = 'b', needs = ['a'] }}", []),
         (f"w = {{ {REVIEW} }}\na = {{ run = 'a', undo = {{ run = 'b' }} }}", []),

@@ -7,6 +7,7 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSweep
 from tests.sim.real_flows import findings, problems, real_flow, simulator_of, sweep_tasks, unchanged
+from tests.support.matrices import release_except
 
 IMPORTS = "import asyncio, fcntl, logging, pickle, random, secrets, shutil, subprocess, threading, time, trio, uuid"
 TABLES = "sql('create table if not exists rows(n unique); create table if not exists cursor(n)')\n"
@@ -18,7 +19,6 @@ CURSOR, ROWS = (
 )
 COMMIT = "    db.commit()\n"
 LOCKED = "try:\n    Path('out').write_text('1')\nfinally:\n    os.remove('lock')"
-SLOW = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -34,50 +34,63 @@ def flow(body, module="", **options):
 
 @pytest.mark.parametrize(
     ("body", "problem"),
-    [
-        (
-            "if Path('done').exists(): return\nPath('done').touch()\nPath('out').write_text('1')",
-            "left 1 new file instead of 2, without out\nfault: a crash at real_code.py:18, before it creates out",
-        ),
-        (
-            "if not Path('a.json').exists(): Path('a.json').write_text('[1]')\njson.loads(Path('a.json').read_text())",
-            "every retry raised JSONDecodeError",
-        ),
-        (f"{TABLES}{OPEN}{DONE}{CURSOR}{COMMIT}{ROWS}{COMMIT}", "left 0 rows instead of 2 in shop.db:rows"),
-        ("Path('stock').write_text(str(int(Path('stock').read_text() or 5) - 1))", "left '3' instead of '4' in stock"),
-        ("Path(time.strftime('%H%M%S.csv')).write_text('a')", "left 2 new files instead of 1"),
-        ("Path(f'{uuid.uuid4()}.txt').write_text('a')", "left 2 new files instead of 1"),
-        (f"open('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
-        (f"while Path('lock').exists(): time.sleep(5)\nPath('lock').touch()\n{LOCKED}", "it waits forever"),
-        (f"await trio.sleep(1)\nopen('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
-        (f"await asyncio.sleep(1)\nopen('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
-        ("if not Path('m').exists():\n    with open('m', 'wb') as file: pickle.dump([0], file)", "left m incomplete"),
-        ("if not Path('copy').exists(): shutil.copy('stock', 'copy')", "in copy"),
-        (
-            "if Path('done').exists(): return\nPath('done').touch()\nsubprocess.run(['touch', 'out'], check=True)",
-            "before it starts a program",
-        ),
-        pytest.param(
-            "import polars\nif Path('done').exists(): return\nPath('done').touch()\n"
-            "polars.DataFrame({'a': [1]}).write_parquet('a.parquet')",
-            "just after it creates done",
-            marks=SLOW,
-        ),
-        pytest.param(
-            "import pandas\nif not Path('a.parquet').exists(): \n"
-            "    with open('a.parquet', 'wb') as file: pandas.DataFrame({'a': [1]}).to_parquet(file)",
-            "left a.parquet incomplete",
-            marks=SLOW,
-        ),
-        pytest.param(
-            "import duckdb\nwith duckdb.connect('a.duckdb') as db:\n"
-            "    if db.execute('show tables').fetchall(): return\n"
-            "    db.execute('create table t(n int)')\n    db.execute('insert into t values (1)')",
-            "left 0 rows instead of 1 in a.duckdb:t",
-            marks=SLOW,
-        ),
-    ],
-    ids=range(16),
+    release_except(
+        [
+            (
+                "if Path('done').exists(): return\nPath('done').touch()\nPath('out').write_text('1')",
+                "left 1 new file instead of 2, without out\nfault: a crash at real_code.py:18, before it creates out",
+            ),
+            (
+                "if not Path('a.json').exists(): Path('a.json').write_text('[1]')\n"
+                "json.loads(Path('a.json').read_text())",
+                "every retry raised JSONDecodeError",
+            ),
+            (f"{TABLES}{OPEN}{DONE}{CURSOR}{COMMIT}{ROWS}{COMMIT}", "left 0 rows instead of 2 in shop.db:rows"),
+            (
+                "Path('stock').write_text(str(int(Path('stock').read_text() or 5) - 1))",
+                "left '3' instead of '4' in stock",
+            ),
+            ("Path(time.strftime('%H%M%S.csv')).write_text('a')", "left 2 new files instead of 1"),
+            ("Path(f'{uuid.uuid4()}.txt').write_text('a')", "left 2 new files instead of 1"),
+            (f"open('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
+            (f"while Path('lock').exists(): time.sleep(5)\nPath('lock').touch()\n{LOCKED}", "it waits forever"),
+            (f"await trio.sleep(1)\nopen('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
+            (f"await asyncio.sleep(1)\nopen('lock', 'x').close()\n{LOCKED}", "every retry raised FileExistsError"),
+            (
+                "if not Path('m').exists():\n    with open('m', 'wb') as file: pickle.dump([0], file)",
+                "left m incomplete",
+            ),
+            (
+                "os.makedirs('out', exist_ok=True)\nshards = [random.randrange(2) for _ in range(40)]\nfor n in (0, 1):\n"
+                "    Path('tmp').write_text(''.join(f'{row}\\n' for row in range(40) if shards[row] == n))\n"
+                "    os.replace('tmp', f'out/{n}') if not Path(f'out/{n}').exists() else os.remove('tmp')",
+                "in out/*",
+            ),
+            ("if not Path('copy').exists(): shutil.copy('stock', 'copy')", "in copy"),
+            (
+                "if Path('done').exists(): return\nPath('done').touch()\nsubprocess.run(['touch', 'out'], check=True)",
+                "before it starts a program",
+            ),
+            (
+                "import polars\nif Path('done').exists(): return\nPath('done').touch()\n"
+                "polars.DataFrame({'a': [1]}).write_parquet('a.parquet')",
+                "just after it creates done",
+            ),
+            (
+                "import pandas\nif not Path('a.parquet').exists(): \n"
+                "    with open('a.parquet', 'wb') as file: pandas.DataFrame({'a': [1]}).to_parquet(file)",
+                "left a.parquet incomplete",
+            ),
+            (
+                "import duckdb\nwith duckdb.connect('a.duckdb') as db:\n"
+                "    if db.execute('show tables').fetchall(): return\n"
+                "    db.execute('create table t(n int)')\n    db.execute('insert into t values (1)')",
+                "left 0 rows instead of 1 in a.duckdb:t",
+            ),
+        ],
+        in_ci={0, 1, 2, 4, 6, 9, 13, 16},
+    ),
+    ids=range(17),
 )
 def test_a_crash_reveals_the_bug(body, problem):
     assert problem in problems(flow(body))
@@ -85,38 +98,44 @@ def test_a_crash_reveals_the_bug(body, problem):
 
 @pytest.mark.parametrize(
     "body",
-    [
-        "if Path('done').exists(): return\nPath('out').write_text('1')\nPath('done').touch()",
-        "if not Path('a').exists():\n    with tempfile.NamedTemporaryFile('w', dir='.', delete=False) as file:\n"
-        "        file.write('ab')\n    os.replace(file.name, 'a')",
-        "if not Path('out').exists():\n    stage = tempfile.mkdtemp(dir='.')\n    Path(stage, 'a').write_text('ab')\n"
-        "    os.rename(stage, 'out')",
-        f"{TABLES}{OPEN}{DONE}{CURSOR}{ROWS}{COMMIT}",
-        f"{TABLES}db = sqlite3.connect('shop.db')\nif True:\n{DONE}{CURSOR}{ROWS}{COMMIT}    db.close()",
-        "Path('out').write_text(f'{uuid.uuid4()} {datetime.now()} {secrets.token_urlsafe()} {random.choice(\"ab\")}')",
-        "start = time.monotonic()\ntime.sleep(3600)\nPath('out.json').write_text(json.dumps([time.monotonic() - start]))",
-        "fcntl.flock(os.open('lock', os.O_CREAT | os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)\n"
-        "Path('out').write_text('1')",
-        "if Path('lock').exists() and time.time() - os.path.getmtime('lock') < 3600: raise RuntimeError('busy')\n"
-        f"Path('lock').touch()\n{LOCKED}",
-        "with closing(logging.FileHandler('job.log')) as log: log.emit(logging.makeLogRecord({'msg': 'started'}))",
-        "while True:\n    try:\n        Path('out').write_text('1')\n        break\n    except BaseException: pass",
-        "async def write(n): Path(f'{n}').write_text('1'); await asyncio.sleep(n)\n"
-        "await asyncio.gather(write(1), write(2))",
-        "sql('create table if not exists a(id integer primary key autoincrement, k);'\n"
-        "    'create table if not exists b(a references a); begin; delete from a; delete from b;'\n"
-        "    'insert into a(k) values (7); insert into b values (last_insert_rowid()); commit')",
-        pytest.param(
-            "import pandas, pyarrow.feather\nframe = pandas.DataFrame({'a': [1, 2]}).sample(frac=1)\n"
-            "frame.to_parquet('a.tmp')\nos.replace('a.tmp', 'a.parquet')\nframe.to_csv('a.csv', index=False)",
-            marks=SLOW,
-        ),
-        pytest.param(
-            "import duckdb\ndb = duckdb.connect('a.duckdb')\ndb.begin()\n"
-            "db.execute('create or replace table t as from range(100)')\ndb.commit()",
-            marks=SLOW,
-        ),
-    ],
+    release_except(
+        [
+            "if Path('done').exists(): return\nPath('out').write_text('1')\nPath('done').touch()",
+            "if not Path('a').exists():\n"
+            "    with tempfile.NamedTemporaryFile('w', dir='.', delete=False) as file:\n"
+            "        file.write('ab')\n    os.replace(file.name, 'a')",
+            "if not Path('out').exists():\n"
+            "    stage = tempfile.mkdtemp(dir='.')\n    Path(stage, 'a').write_text('ab')\n"
+            "    os.rename(stage, 'out')",
+            f"{TABLES}{OPEN}{DONE}{CURSOR}{ROWS}{COMMIT}",
+            f"{TABLES}db = sqlite3.connect('shop.db')\nif True:\n{DONE}{CURSOR}{ROWS}{COMMIT}    db.close()",
+            "Path('out').write_text(f'{uuid.uuid4()} "
+            "{datetime.now()} {secrets.token_urlsafe()} {random.randrange(2)}')",
+            "start = time.monotonic()\ntime.sleep(3600)\n"
+            "Path('out.json').write_text(json.dumps([time.monotonic() - start]))",
+            "fcntl.flock(os.open('lock', os.O_CREAT | os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)\n"
+            "Path('out').write_text('1')",
+            "if Path('lock').exists() and time.time() - os.path.getmtime('lock') < 3600: raise RuntimeError('busy')\n"
+            f"Path('lock').touch()\n{LOCKED}",
+            "with closing(logging.FileHandler('job.log')) as log: log.emit(logging.makeLogRecord({'msg': 'started'}))",
+            "while True:\n    try:\n        Path('out').write_text('1')\n        break\n    except BaseException: pass",
+            "async def write(n): Path(f'{n}').write_text('1'); await asyncio.sleep(n)\n"
+            "await asyncio.gather(write(1), write(2))",
+            "sql('create table if not exists a(id integer primary key autoincrement, k);'\n"
+            "    'create table if not exists b(a references a); begin; delete from a; delete from b;'\n"
+            "    'insert into a(k) values (7); insert into b values (last_insert_rowid()); commit')",
+            (
+                "import pandas, pyarrow.feather\nframe = pandas.DataFrame({'a': [1, 2]}).sample(frac=1)\n"
+                "frame.to_parquet('a.tmp')\nos.replace('a.tmp', 'a.parquet')\nframe.to_csv('a.csv', index=False)",
+            ),
+            (
+                "import duckdb\ndb = duckdb.connect('a.duckdb')\ndb.begin()\n"
+                "import pandas\nframe = pandas.DataFrame({'a': [1]})\n"
+                "db.execute('create or replace table t as from frame')\ndb.commit()",
+            ),
+        ],
+        in_ci={1, 4, 5, 7, 8, 12},
+    ),
     ids=range(15),
 )
 def test_a_correct_task_passes_every_crash_point(body):
@@ -151,6 +170,7 @@ def test_few_seeds_sample_every_line_and_report_the_rest():
     assert [gap.text for gap in simulator.coverage_report(sweep).gaps] == ["49 of 52 crash points in real tasks"]
 
 
+@pytest.mark.release
 def test_concurrent_items_may_finish_in_any_order():
     body = "Path(f'{item}').touch()\nPath('last.tmp').write_text(str(item))\nos.replace('last.tmp', 'last')"
     assert problems(flow(body, node="for_each = [1, 2, 3]\nwith = { item = '${ item }' }")) == ""
@@ -171,6 +191,16 @@ def test_a_once_step_is_crashed_if_its_check_is_real(check, problem):
     text = problems(flow(body, f"{module} or False", node=node))
     assert problem in text
     assert bool(text) == bool(problem)
+
+
+def test_a_step_that_is_starting_is_not_taken_for_a_stuck_one(monkeypatch):
+    monkeypatch.setattr("graft.sim.flow.world.POLL_US", 50)
+    assert flow("return datetime.now()", node="timeout = '1h'").baseline.status == "succeeded"
+
+
+def test_a_run_that_fails_because_of_another_is_a_symptom():
+    sweep = sweep_tasks(flow("os.mkdir('out')", faults=["duplicate_run"]))
+    assert (sweep.findings, [symptom.kind for symptom in sweep.symptoms]) == ({}, ["second_run"])
 
 
 def test_an_unknown_format_is_a_gap():
@@ -203,7 +233,7 @@ def test_whole_runs_are_repeated_and_overlapped(fault, body, problem):
     assert bool(text) == bool(problem)
 
 
-@SLOW
+@pytest.mark.release
 def test_overlapping_tasks_may_share_a_thread_lock(monkeypatch):
     monkeypatch.setattr("graft.sim.full.task_threads.CHECK_SECONDS", 0.02)
     monkeypatch.setattr("graft.sim.full.task_threads.IDLE_CPU_SECONDS", 1)
@@ -222,7 +252,6 @@ def commands(text):
 
 def gaps(simulator):
     sweep = FlowSweep()
-    sweep.add(simulator.baseline)
     return [
         gap for gap in simulator.coverage_report(sweep).gaps if gap.kind == "real" and "crash point" not in gap.text
     ]
@@ -260,7 +289,7 @@ def test_a_blocked_step_is_mocked_unless_it_is_marked_real(body, reason):
 
 
 def test_a_task_that_fails_by_itself_is_not_mocked():
-    with pytest.raises(UsageError, match="fails even without faults: python.ZeroDivisionError"):
+    with pytest.raises(UsageError, match=r"fails even without faults: python\.ZeroDivisionError"):
         flow("1 / 0")
     assert flow("1 / 0", mock="real = false").baseline.status == "succeeded"
 
@@ -314,7 +343,7 @@ async def drain():
 """
 
 
-@SLOW
+@pytest.mark.slow
 def test_an_async_flow_that_loses_work_takes_fewer_steps():
     Path("drain.py").write_text(ASYNC)
     simulator = simulator_of("drain.py")

@@ -226,7 +226,7 @@ class PlayedWorld(CaseWorld):
             self._abandon("its time is up")
         super()._poll()
 
-    def _stop_waiting(self, reason: str, *, is_intended: bool) -> None:
+    def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
         self._abandon(self._stuck_reason())
 
     # Calls

@@ -61,11 +61,12 @@ class Advice:
 class Symptom(NamedTuple):
     """An observation about a step.
 
-    It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code. Its retry changed
-    the run's `outputs`. Or it took effect in a run in which `approval` was `approved` or had `expired`.
+    It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code, or only because
+    of a `second_run`. Its retry changed the run's `outputs`.
+    Or it took effect in a run in which `approval` was `approved` or had `expired`.
     """
 
-    kind: Literal["transient", "timeout", "request", "outputs", "approved", "expired"]
+    kind: Literal["transient", "timeout", "request", "second_run", "outputs", "approved", "expired"]
     step: str
     approval: str = ""
 

@@ -229,7 +229,10 @@ def rank_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand)
     """Return advice in order of harm, and within a rule by the number of affected runs."""
     scenario, ranked = simulator.scenario, list(_unapproved(simulator, sweep, rerun))
     ranked += ignored_waits(scenario.planned)
-    for suggestions in (_changed_outputs(simulator, sweep, rerun), _missing_retries(scenario, sweep)):
+    for suggestions in (
+        *(_observed(simulator, sweep, rerun, kind) for kind in _OBSERVED),
+        _missing_retries(scenario, sweep),
+    ):
         ranked += islice(suggestions, MAX_SUGGESTIONS)
     return [evolve(advice, rank=rank) for rank, advice in enumerate(ranked, 1)]
 
@@ -277,12 +280,24 @@ def _shrink(simulator: FlowSimulator, trial: FlowTrial, symptom: Symptom) -> Flo
     return shrinker.best
 
 
-def _changed_outputs(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> Iterator[Advice]:
-    for symptom, runs in _symptoms(sweep, "outputs"):
-        message = f"a retry of `{symptom.step}` leaves the same state, but changes the run's outputs"
-        fix = "if callers rely on them, return the same result when the work is already done"
+_OBSERVED: Final = {
+    "second_run": (
+        "`{}` fails because of another run",
+        "accept work that is already done, and give overlapping runs their own files or a `concurrency` key",
+    ),
+    "outputs": (
+        "a retry of `{}` leaves the same state, but changes the run's outputs",
+        "if callers rely on them, return the same result when the work is already done",
+    ),
+}
+"""The message and the fix for symptoms of real tasks that may be intended."""
+
+
+def _observed(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand, kind: str) -> Iterator[Advice]:
+    message, fix = _OBSERVED[kind]
+    for symptom, runs in _symptoms(sweep, kind):
         command = rerun(_shrink(simulator, sweep.first_with[symptom], symptom))
-        yield Advice("changed_outputs", symptom.step, message, fix, runs, command=command)
+        yield Advice(kind, symptom.step, message.format(symptom.step), fix, runs, command=command)
 
 
 def _missing_retries(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:

@@ -328,6 +328,8 @@ class InvariantChecker:
                     f'`{name}` took effect twice despite effect = "once"',
                     "`trust_check` accepts a negative check while the attempt may still be running on a frozen member"
                     if node.trust_check
+                    else "its `check` reported no effect although there was one"
+                    if effect.is_real and node.retry is None
                     else "limit `retry` to errors that guarantee the step had no effect",
                 ),
                 effect.path,

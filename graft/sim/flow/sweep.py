@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import TYPE_CHECKING, Final
 
 from attrs import Factory, define, evolve, frozen
@@ -167,7 +167,8 @@ class FlowSimulator:
         ranks = sampling_ranks(points)
         repeats = [kind for kind in (DUPLICATE_RUN, *[OVERLAPPING_RUNS] * OVERLAPS) if kind in self.kinds]
         whole_runs = [_with_faults(self.baseline.trial, named_faults([kind])) for kind in repeats]
-        return whole_runs + [trials[name] for name in sorted(trials, key=ranks.__getitem__)]
+        inside = [trials[name] for name in sorted(trials, key=ranks.__getitem__)]
+        return [trial for pair in zip_longest(inside, whole_runs) for trial in pair if trial is not None]
 
     def _courses(self) -> Iterator[tuple[FlowTrial, RunProfile]]:
         """Yield the baseline, and the runs that may reach other tasks: the variants, and those with a failed step."""
@@ -270,7 +271,7 @@ class FlowSimulator:
         """Return whether the runs were stopped early, although the flow is not meant to be endless."""
         baseline, invariants = self.baseline, self.scenario.simulation.invariants
         may_end = not baseline.restarts or any(invariant.kind in ("at_end", "eventually") for invariant in invariants)
-        return baseline.status == "running" and may_end and not baseline.findings
+        return self.scenario.program is not None and baseline.status == "running" and may_end and not baseline.findings
 
     def _unknown_steps(self, sweeps: Iterable[FlowSweep]) -> list[str]:
         """Return the names in `[sim]` that the compiler could not check, and that seem to be misspelled."""
@@ -297,7 +298,7 @@ class FlowSimulator:
         declared = self.scenario.cluster.graph.plan.hooks  # a simulated flow has no history, and so no anomalies
         nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
         gaps += _real_step_gaps(self.scenario, covered)
-        gaps += sorted(covered.gaps, key=lambda gap: gap.text)
+        gaps += sorted(covered.gaps | self.baseline.coverage.gaps, key=lambda gap: gap.text)
         if self._has_untested_end():
             text = f"the flow did not end in {MAX_ROUNDS} rounds of calls, so runs stopped without their final checks"
             gaps.append(Gap("endless", "", text, "if it should end, set results or params in [sim] that end it sooner"))
@@ -413,7 +414,7 @@ class FlowSweep:
             self.first_with.setdefault(symptom, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
-            if any((finding.rule, suspect) in self.findings for suspect in finding.suspects):
+            if any(subject in finding.suspects for _, subject in self.findings):
                 continue
             if (known := self.findings.get(finding.key)) is not None:
                 known.runs += 1

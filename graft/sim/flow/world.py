@@ -770,12 +770,18 @@ class FlowWorld:
     def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
         """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
         is_blocked = any(True for run in self.runs for _ in self.operators.diagnose(run.no))
-        if is_blocked or not (is_limit or (self.steps.functions is not None and self._awaits_answer())):
-            self._report_stuck(reason)
-        elif self.steps.functions is None:
+        if self.steps.functions is not None and not is_blocked and (is_limit or self._awaits_answer()):
+            self._abandon(reason)
+        elif is_limit and not (is_blocked or self._awaits_answer() or self._has_queued_steps()):
             self._stop_at_limit(reason)
         else:
-            self._abandon(reason)
+            self._report_stuck(reason)
+
+    def _has_queued_steps(self) -> bool:
+        leader = self.cluster.leader
+        return leader is not None and any(
+            step.status == "queued" for step in leader.orchestrator.engine.state.steps.values()
+        )
 
     def _stop_at_limit(self, reason: str) -> None:
         self._abandon(reason)

@@ -48,6 +48,7 @@ class TaskCall:
         fault: The fault to inject, if it is the step's first call.
         previous: The call that this one repeats.
         number: Its position among those repeats, from 1.
+        definition: The source line of its function, for the effects that have no line of their own.
         started_at: The time on its clock at its start.
         error: The exception that it raised, or "". An interrupted call neither returns nor raises.
         disturbance: What the fault did, such as `a crash at etl.py:12, before it commits to shop.db`.
@@ -68,6 +69,7 @@ class TaskCall:
     fault: Fault | None = None
     previous: TaskCall | None = None
     number: int = 1
+    definition: str = ""
     started_at: float = 0.0
     has_returned: bool = False
     is_killed: bool = False
@@ -119,7 +121,7 @@ class TaskCall:
         self.check_alive()
         frames = list(user_frames())
         with self._lock:
-            self.effects.append(effect := Effect(text, _line_of(frames), (CRASH, *modes)))
+            self.effects.append(effect := Effect(text, _line_of(frames) or self.definition, (CRASH, *modes)))
             mode, _, number = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
             if number != str(len(self.effects)):
                 return ""
@@ -158,7 +160,7 @@ class TaskCall:
     def describe_loss(self, event: str) -> str:
         """Describe an event that has made the result of this call useless."""
         last = "".join(f"{effect.line}, after it {effect.text} but" for effect in self.effects[-1:])
-        return f"{event}{last} before its result is recorded"
+        return f"{event}{last or self.definition} before its result is recorded"
 
     def points(self, *, has_unseen_effects: bool) -> Iterator[TaskPoint]:
         """Yield the ways to disturb a call like this one. Only a `check` can tell what a crashed `once` step did."""

@@ -2,7 +2,7 @@
 
 Those runs have other random numbers, clocks and orders of concurrent steps, so they show what may vary. A word that
 does not occur in all of them, such as a generated id, matches any word. If a part still differs between them, only its
-size is compared. If even that differs, it is not compared.
+size is compared. If even that differs, only its directory as a whole can be.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
-from os.path import commonprefix
+from os.path import commonprefix, dirname
 from typing import Final
 
 from attrs import Factory, define, evolve, frozen
@@ -91,7 +91,18 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
             comparison.unstable.append(names[key])
         elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
             comparison.differences.append(Difference(names[key], first, found, *examples))
+    for directory in sorted({dirname(name) for name in comparison.unstable} - {""}):  # it may be a partitioned table
+        *expected, found = (_merged(snapshot, directory) for snapshot in (*references, actual))
+        if len({contents.items.total() for contents in expected}) == 1:
+            comparison.unstable = [name for name in comparison.unstable if dirname(name) != directory]
+            if (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
+                comparison.differences.append(Difference(f"{directory}/*", expected[0], found, *examples))
     return comparison
+
+
+def _merged(snapshot: Snapshot, directory: str) -> Contents:
+    parts = (contents.items for name, contents in snapshot.items() if dirname(name) == directory)
+    return Contents("row", sum(parts, Counter[str]()), directory)
 
 
 def _common_words(collections: Iterable[Iterable[str]]) -> set[str]:

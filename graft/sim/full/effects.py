@@ -41,6 +41,7 @@ _KEYWORD: Final = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/|\()*(\w*)", re.DOTALL)
 _COMMITS: Final = ("commit", "end", "release")
 _READS: Final = ("select", "from", "values", "explain", "describe", "show", "pragma", "set", "begin", "savepoint", "")
 _DUCKDB_METHODS: Final = ("execute", "executemany", "sql", "query", "append", "begin", "commit", "rollback")
+_FORWARD: Final = compile("__call[0](*__call[1], **__call[2])", "<duckdb>", "eval")
 _LOGGERS: Final = ("logging", "loguru")
 
 _duckdb_transactions: Final = weakref.WeakSet[Any]()
@@ -260,7 +261,8 @@ def _duckdb_method(owner: Any, name: str) -> Callable[..., Any]:
                     _duckdb_transactions.add(connection)
                 elif keyword in ("commit", "rollback"):
                     _duckdb_transactions.discard(connection)
-        return real(*args, **kwargs)
+        caller = sys._getframe(1)  # a query may name a data frame in the variables of its caller
+        return eval(_FORWARD, caller.f_globals, {**caller.f_locals, "__call": (real, args, kwargs)})
 
     return method
 

@@ -193,7 +193,7 @@ class RunEnvironment:
             if database := find_open_database(self._real_files):
                 self.sandbox.block(path, f"could change the open file {database}", OPEN_HINT)
         modules = {module.__name__: module for module in project_modules(self._base)}
-        self._variables.add(modules)
+        self._variables.add(modules if self._simulation.runs_all else {})  # otherwise that is left to `setup`
         self.sandbox.enter_context(
             patched([*imported_sources(modules.values()), *self.observer.library_replacements()])
         )
@@ -220,7 +220,7 @@ class RunEnvironment:
     def note_error(self, call: TaskCall, error: BaseException, text: str) -> None:
         """Record an error. Abort if the kernel caused it, which is no failure of the task."""
         assert self.sandbox.view is not None
-        call.error = self.sandbox.view.hide_location(text)
+        call.error = self.sandbox.view.hide_location(" ".join(text.split()))
         # Not all libraries keep `errno`.
         reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
         if denied_by_kernel() and reason in text and not call.disturbance:
@@ -282,7 +282,7 @@ class RunEnvironment:
         """Return one of the `STATE_VARIABLES`. It covers the written files, and those that invariants name."""
         if variable == "snapshot":
             return self._user_state()
-        view, state = self.sandbox.view, {}
+        view, state = self.sandbox.view, dict[str, Any]()
         parts = (part for rule in self._simulation.invariants for part in walk(rule.tree))
         named = [part[1].partition(":")[0] for part in parts if part[0] == "const" and isinstance(part[1], str)]
         with unconfined():
@@ -343,13 +343,16 @@ class RunEnvironment:
             set() if observer is None else observer.transient,
             partial(is_ignored, patterns=self._settings.ignore),
         )
+        for name in {call.name for call in self.calls if call.has_started_program}:
+            text = f"`{name}` runs a program, which was interrupted only before and after"
+            self.world.covered.gaps.add(Gap("real", name, text))
         if not is_compared and self.world.trial.only is not None and self.sandbox.view is not None:
             self._survey(self.sandbox.view)
 
     def _survey(self, view: ScratchView) -> None:
         """Report the ways to disturb the tasks of a run that was not disturbed, and the limits of that."""
         world, observer = self.world, self.observer
-        programs = {call.name for call in self.calls if call.has_started_program}
+        programs = any(call.has_started_program for call in self.calls)
         native = [
             name
             for name in written_files(view)
@@ -361,10 +364,6 @@ class RunEnvironment:
         world.task_points = tuple(
             point for call in self.calls for point in call.points(has_unseen_effects=has_unseen_effects)
         )
-        for name in programs:
-            world.covered.gaps.add(
-                Gap("real", name, f"`{name}` runs a program, which was interrupted only before and after")
-            )
         if native and not programs:
             text = "the native code that writes files was interrupted only before and after"
             world.covered.gaps.add(

@@ -33,7 +33,6 @@ from graft.safe_text import one_line
 from graft.sim.flow.advice import Symptom
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.steps import PREEMPTION
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
@@ -71,6 +70,7 @@ class RecoveryCheck:
     def __init__(self, run: RunEnvironment, rerun: Callable[[FlowTrial, Script], FinishedRun]) -> None:
         self._run, self._world, self._rerun = run, run.world, rerun
         self._suspects: dict[str, TaskCall] = {}  # the first disturbed call of each step
+        self._leftovers: list[str] = []  # such as locks
         for call in run.calls:
             if call.disturbance or run.latest[call.key] is not call:
                 self._suspects.setdefault(call.name, call)
@@ -84,7 +84,7 @@ class RecoveryCheck:
                 yield self._failure(call)
                 return
         if not (samples := [sample for sample in samples if actual.course and sample.course == actual.course]):
-            self._note_failed_requests()
+            self._note_failures()
             return
         self._world.covered.retried.update(call.name for call in self._run.calls if call.previous is not None)
         if self._falls_back():
@@ -104,12 +104,12 @@ class RecoveryCheck:
         if world.run_fault:
             return trial if world.run_fault != DUPLICATE_RUN else evolve(trial, faults=(), only=frozenset())
         has_failed = bool(world.checker.measures.unsuccessful())
+        real = {call.path for call in self._run.calls}
         faults = [
             fault
             for fault in trial.faults
             if fault.name in world.injected and fault.step and not fault.operation
-            if fault.kind == NO_ANSWER
-            or (has_failed and (fault.kind not in (LOST_REPLY, PREEMPTION) or self._is_final(fault.step)))
+            if fault.kind == NO_ANSWER or (has_failed and (fault.kind != LOST_REPLY or fault.step not in real))
         ]
         drawn = [
             name
@@ -118,9 +118,6 @@ class RecoveryCheck:
         ]
         only = frozenset((*drawn, *(fault.name for fault in faults)))
         return FlowTrial(trial.seed if drawn else 0, tuple(faults), only, trial.variant, trial.mocked)
-
-    def _is_final(self, path: str) -> bool:
-        return any(path == failed for failed, _ in self._world.checker.measures.unsuccessful())
 
     def _samples(self) -> list[FinishedRun]:
         trial, cache = self._reference_trial(), self._world.scenario.references
@@ -166,16 +163,18 @@ class RecoveryCheck:
         calls = filter(self._has_failed_request, self._run.calls)
         return any(call.has_returned and mocks.get(call.name, Mock()).may_fall_back for call in calls)
 
-    def _note_failed_requests(self) -> None:
-        if len(self._world.injected) == 1 and self._world.latest.status == "failed":
-            for call in filter(self._has_failed_request, self._run.latest.values()):
-                self._world.symptoms.add(Symptom("request", call.name))
+    def _note_failures(self) -> None:
+        if len(self._world.injected) == 1 and any(run.status == "failed" for run in self._world.runs):
+            for call in self._run.latest.values():
+                if call.error and (self._world.run_fault or self._has_failed_request(call)):
+                    self._world.symptoms.add(Symptom("second_run" if self._world.run_fault else "request", call.name))
 
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
         actual, runs = self._run.finished, [self._run.finished, *references]
         transient = set[str]().union(*(reference.transient for reference in references))
         files = {contents.file for run in runs for contents in run.state.values()} - {""}
         own, *states = (_comparable(run, transient, files) for run in runs)
+        self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
         unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
         comparison = compare(states, own, unfinished)
         if not comparison.differences and not self._world.run_fault:
@@ -222,6 +221,7 @@ class RecoveryCheck:
         examples = {"missing": difference.missing, "unexpected": difference.extra}
         is_shown = difference.growth and difference.actual.unit != "file" and not difference.is_damaged
         values = tuple((name, self._text(excerpt(item))) for name, item in examples.items() if item and is_shown)
+        values += tuple(("left behind", name) for name in self._leftovers[:1] if difference.growth < 0)
         ignore = "" if difference.name in (NEW_FILES, DELETED_FILES) else json.dumps(difference.name)
         ignore = ignore and f". If the difference is harmless, set [sim] ignore = [{ignore}]"
         if rule := self._world.run_fault:
@@ -256,9 +256,11 @@ class RecoveryCheck:
         if difference.growth < 0:
             return _RECORD_LAST
         if not difference.growth:
-            return "set values instead of changing them, or record the change and its key in the same transaction"
+            return "make a retry finish the work that was left half done, without applying any change twice"
         is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
         fix = _KEY if is_remote else _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
+        if call.assignment.node.effect == "once":
+            return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
 
 

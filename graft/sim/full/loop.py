@@ -32,7 +32,7 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.guards import in_step
 from graft.sim.full.process import process_of
 from graft.sim.full.raft_monitor import MonitoredCore
-from graft.sim.full.threads import SimulatedThreads
+from graft.sim.full.threads import MAX_START_US, SimulatedThreads
 from graft.sim.heap import MICRO, Heap
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
@@ -197,6 +197,11 @@ def deterministic_trio(
         if in_step.get():  # flow time must not skip past a task's deadline
             cluster.after(max(0, int(deadline * MICRO) + 1 - cluster.now_us), lambda: None)
 
+    async def run_sync(*args: Any, **kwargs: Any) -> Any:
+        if in_step.get():  # nor is the run idle while a task waits for a thread
+            cluster.after(MAX_START_US, lambda: None)
+        return await threads.run_sync(*args, **kwargs)
+
     return patched(
         [
             (_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
@@ -204,7 +209,7 @@ def deterministic_trio(
             (_run.Deadlines, "add", add),
             (Task, "__hash__", lambda task: task._counter - first),
             (heartbeat, "wall_ms", lambda: cluster.now_us // 1000),
-            (trio.to_thread, "run_sync", threads.run_sync),
+            (trio.to_thread, "run_sync", run_sync),
             (trio.lowlevel, "start_thread_soon", threads.start_soon),
             (trio.from_thread, "check_cancelled", lambda: None),
             (ResultLimits, "may_spill", False),  # as in the core tier: a simulated thread cannot wait for blobs

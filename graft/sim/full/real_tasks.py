@@ -6,6 +6,7 @@ A command runs to its end while the simulation waits.
 
 from __future__ import annotations
 
+import inspect
 import os
 import signal
 import subprocess
@@ -65,6 +66,7 @@ async def run_step(
 ) -> Any:
     """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception."""
     sandbox, imported = environment.sandbox, None
+    in_step.set(attempt.assignment.path)  # for the rest of the attempt's task
     with sandbox.original_directory():
         attempt.assignment = replace(attempt.assignment, base=attempt.assignment.base.resolve())
         if isinstance(action, PythonAction):
@@ -81,6 +83,8 @@ async def run_step(
             # The params of an inline step are for its flow.
             arguments = await bind_arguments(attempt, evolve(action, with_=("dict",)) if closure else action, function)
         invoke = partial(function.call, *arguments)
+        if not closure and (code := getattr(inspect.unwrap(function.function), "__code__", None)):
+            call.definition = f" in the function at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
         if on_asyncio:
             invoke = partial(AsyncioCall(virtual_loop().enter(sandbox), attempt, function).run, invoke)
         elif not function.is_async:
@@ -118,7 +122,7 @@ async def _observe(
     environment: RunEnvironment, call: TaskCall, invoke: Callable[[], Awaitable[Any]], *, is_async: bool = False
 ) -> Any:
     """Await the step's code, and record how it ends."""
-    token, tracer, on_strike = in_step.set(call.assignment.path), sys.gettrace(), call.on_strike
+    tracer, on_strike = sys.gettrace(), call.on_strike
     with trio.CancelScope() as scope:
 
         def strike() -> None:
@@ -128,7 +132,6 @@ async def _observe(
 
         call.on_strike = strike
         result = await outcome.acapture(invoke)
-    in_step.reset(token)
     error = unwrap_group(result.error) if isinstance(result, outcome.Error) else None
     with suppress(Killed):
         (call.finish if error is None or isinstance(error, (Skip, StepSkipped)) else call.check_alive)()

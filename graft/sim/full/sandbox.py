@@ -196,6 +196,7 @@ class Sandbox(ExitStack):
         self.threads: list[threading.Thread] = []
         self.futures: list[Future[Any]] = []
         self.lock = threading.RLock()  # for changes to the view
+        self.callback(self._raise_violation)
 
     @contextmanager
     def original_directory(self) -> Iterator[None]:
@@ -229,7 +230,6 @@ class Sandbox(ExitStack):
 
     def _set_up(self) -> ScratchView:
         _install_hook()
-        self.callback(self._raise_violation)
         try:
             view = self._open_view()
         except UsageError as error:
@@ -293,7 +293,7 @@ _context: Final[ContextVar[_Confinement | None]] = ContextVar("confinement", def
 
 @contextmanager
 def _confined(confinement: _Confinement | None) -> Iterator[None]:
-    token, sources_token = _context.set(confinement), task_sources.set(confinement and confinement.sources)
+    token, sources_token = _context.set(confinement), task_sources.set(confinement.sources if confinement else None)
     try:
         yield
     finally:
@@ -343,10 +343,10 @@ class TrackedConnection(sqlite3.Connection):
 
 
 @cache
-def _tracked(factory: type[sqlite3.Connection]) -> type[TrackedConnection]:
-    return (
-        TrackedConnection if factory is sqlite3.Connection else type(factory.__name__, (factory, TrackedConnection), {})
-    )
+def _tracked(factory: type[sqlite3.Connection]) -> type[sqlite3.Connection]:
+    if factory is sqlite3.Connection:
+        return TrackedConnection
+    return factory if issubclass(factory, TrackedConnection) else type("Connection", (factory, TrackedConnection), {})
 
 
 def _is_open(connection: sqlite3.Connection) -> bool:

@@ -74,12 +74,16 @@ def snapshot_value(name: str, value: Any, depth: int) -> Snapshot:
 
 def _items(value: Any, prefix: str = "") -> Iterator[str]:
     """Yield the elements of lists and the other values of dicts, each with the keys that lead to it."""
-    if isinstance(value, dict):
+    if isinstance(value, dict) and not (prefix and _is_record(value)):
         for key, item in value.items():
             yield from _items(item, f"{prefix}{key}: ")
     else:
         for item in value if isinstance(value, (list, tuple)) else [value]:
             yield prefix + json.dumps(item, sort_keys=True, ensure_ascii=False, default=str)
+
+
+def _is_record(value: dict[Any, Any]) -> bool:
+    return bool(value) and not any(isinstance(item, (dict, list, tuple)) for item in value.values())
 
 
 def written_files(view: ScratchView) -> list[str]:

@@ -21,6 +21,7 @@ from graft.sim.rng import SplitMix
 T = TypeVar("T")
 
 START_US: Final = 60  # mean thread start latency
+MAX_START_US: Final = 50 * START_US
 LONGEST_US: Final = 5_000_000  # maximum write latency; more would look like a hung cluster
 
 

@@ -3,8 +3,11 @@
 import json
 import os
 import re
+import select
 import socket
 import sqlite3
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +17,7 @@ import pytest
 
 from graft.errors import UsageError
 from graft.platform.landlock import restrict_thread
+from graft.sim.full.protection import REQUIRED
 from graft.testing import simulate
 from tests.sim.real_flows import NATIVE
 from tests.support.terminals import graft_process
@@ -117,7 +121,7 @@ def test_a_connection_opened_at_import_is_read_only():
         "with closing(DB):\n    DB.execute('select * from sales').fetchall()\n    DB.executescript('delete from sales')"
     )
     with pytest.raises(UsageError, match="line 10, changes the SQLite database"):
-        simulate_task(body, "DB = sqlite3.connect('sales.db')")
+        simulate_task(body, "DB = sqlite3.connect('sales.db', check_same_thread=False)")
 
 
 @pytest.mark.parametrize(
@@ -130,7 +134,7 @@ def test_a_connection_opened_at_import_is_read_only():
 def test_no_request_reaches_a_server(call):
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"
-        with pytest.raises(UsageError, match=f"line 8, connects to {address}"):
+        with pytest.raises(UsageError, match=f"line 8, (connects to |sends GET http://){address}"):
             simulate_task(call, f"URL = 'http://{address}/'")
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
@@ -213,3 +217,69 @@ def test_a_module_may_import_parts_of_graft_that_are_not_loaded_yet(project):
     write_task("pass", "from graft import *")
     code, _, errors = graft_process("sim", "flow.toml", "--tier", "full", "--seeds", "1", cwd=project)
     assert code == 0, errors
+
+
+# `--real`
+
+POOLED = """\
+import graft, sqlalchemy
+ENGINE = sqlalchemy.create_engine('sqlite:///sales.db')
+with ENGINE.begin() as db:
+    db.exec_driver_sql('select 1')
+
+@graft.task
+def double(n: int) -> int:
+    print('noise')
+    return 2 * n
+
+@graft.task
+def visit(n: int) -> None:
+    with ENGINE.begin() as db:
+        for name in {'a', 'b', 'c', 'd'}:
+            db.exec_driver_sql('insert into sales values (?)', (name,))
+
+@graft.flow
+def main():
+    visit(double(21))
+"""
+
+
+@pytest.mark.slow
+def test_real_finds_a_bug_that_the_default_only_mentions(project, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", "partial")
+    Path("pooled.py").write_text(POOLED)
+    code, output, errors = graft_process("sim", "pooled.py", "--seeds", "9", "--tier", "core", "--strict", cwd=project)
+    assert (code, "tip:" in output) == (0, False), output + errors
+    assert "note: 2 tasks were mocked; use --real" in output
+    code, output, errors = graft_process("sim", "pooled.py", "--real", "--seeds", "6", "--json", cwd=project)
+    finding, summary = map(json.loads, output.splitlines())
+    assert (code, finding["subject"]) == (1, "visit"), errors
+    assert "9 rows instead of 5 in sales.db:sales\nfault: a crash at pooled.py:13" in finding["text"]
+    assert summary["coverage"]["task_faults"] == {"task_crash": {"tried": 3, "of": 3}}
+    again = json.loads(graft_process(*finding["again"].split()[1:], "--json", cwd=project)[1])
+    assert (again["text"], again["trace"]) == (finding["text"], finding["trace"])
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not set(REQUIRED) <= set(KERNEL), reason="the kernel's confinement is incomplete")
+def test_a_command_cannot_leave_the_sandbox(project, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("flow")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_server(str(directory / "s"), family=socket.AF_UNIX) as local,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as bystander,
+    ):
+        (directory / "connect.py").write_text(f"import socket; socket.socket(socket.AF_UNIX).connect('{directory}/s')")
+        commands = {
+            "write": f"echo x > {project}/data/deep/in.txt",
+            "tcp": f"echo x > /dev/tcp/127.0.0.1/{server.getsockname()[1]}",
+            "unix": f"{sys.executable} connect.py",
+            "signal": f"kill {bystander.pid}",
+        }
+        (directory / "flow.toml").write_text("".join(f'nodes.{name}.run = "{run}"\n' for name, run in commands.items()))
+        code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds", "1", "--json", cwd=directory)
+        assert bystander.poll() is None
+        assert not select.select([server, local], [], [], 0)[0]
+    assert code == 0, errors
+    gaps = {gap["subject"]: gap["text"] for gap in json.loads(output)["coverage"]["gaps"]}
+    assert all(re.search("was mocked: .*(Permission denied|not permitted)", gaps[name]) for name in commands), gaps

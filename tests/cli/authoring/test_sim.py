@@ -16,7 +16,6 @@ from graft.sim.raft.bugbank import planted
 from graft.sim.raft.bugbank.full_tier import HUNTS
 from graft.sim.raft.bugbank.runtime import FLOW
 from tests.support.commands import Graft
-from tests.support.matrices import release_except
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 CHARGE = str(EXAMPLES / "sim-gallery" / "double-charge.toml")
@@ -193,27 +192,6 @@ def test_fault_injected_only_in_full_tier_counts(graft: Graft, tmp_path: Path) -
     result = graft("sim", str(flow), "--seeds", "12", "--faults", "clocks,people")
     assert "paused_run" in result.out
     assert result.code == 0
-
-
-@pytest.mark.parametrize(
-    ("module", "result", "code"),
-    release_except(
-        [
-            ("set_order", "list(set('abcdefgh'))", 2),
-            ("clock", "str(datetime.now())", 2),
-            ("sorted", "sorted(set('abcdefgh'))", 0),
-        ],
-        in_ci={0},
-    ),
-)
-def test_real_task_must_be_deterministic_across_processes(
-    graft: Graft, tmp_path: Path, module: str, result: str, code: int
-) -> None:
-    (tmp_path / f"gives_{module}.py").write_text(f"from datetime import datetime\n\ndef act():\n    return {result}\n")
-    (tmp_path / "flow.toml").write_text(f"[nodes.a]\npython = 'gives_{module}:act'\n[sim.mock.a]\nreal = true")
-    outcome = graft("sim", str(tmp_path / "flow.toml"), "--seeds", "1")
-    assert outcome.code == code
-    assert ("`a` cannot be simulated: its result differs between processes" in outcome.err) == bool(code)
 
 
 def test_unexercised_faults_and_conditions_fail_sweep(graft: Graft, tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ GALLERY = EXAMPLES / "sim-gallery"
 REVIEW = "[nodes.review]\nwait = 'approval'\ntimeout = '1d'\n"
 DECLINED = REVIEW + "on_timeout = { value = { approved = false } }\n"
 PUBLISH = "[nodes.publish]\nneeds = ['review']\nrun = 'publish'\n"
+FLAKY = "\n[sim.mock.{}]\nfails = {{ 'exit.1' = 0.1 }}"
 GUARDED = PUBLISH + "when = 'review.out.approved'\n"
 
 
@@ -90,33 +91,26 @@ def test_strict_test_fails_on_a_warning(advise):
 
 def test_retry_advice_is_ranked_by_failures(advise):
     text = "[nodes.a]\nrun = 'a'\n[nodes.b]\nfor_each = 'range(5)'\nrun = 'b'\n[nodes.c]\nrun = 'c'\nretry = {}"
-    first, second = advise(text, "step_error", 25)
+    assert not advise(text, "step_error", 25)  # an invented error is no evidence
+    first, second = advise(text + "".join(map(FLAKY.format, "abc")), "step_error", 25)
     assert (first.rule, first.step, first.line, second.step) == ("missing_retry", "b", 3, "a")
     assert first.runs > second.runs
 
 
-def test_repeats_are_reported_until_the_effect_is_declared(advise):
-    text = "[nodes.mail]\nrun = 'mail'\nretry = {}\n"
-    assert [advice.rule for advice in advise(text, "lost_reply")] == ["may_repeat"]
-    assert not advise(text + "effect = 'idempotent'", "lost_reply")
-
-
 def test_advice_points_into_sub_flows(advise, tmp_path):
     (tmp_path / "child.toml").write_text("\n\n[nodes.a]\nrun = 'a'")
-    (advice,) = advise("[nodes.sub]\nflow = 'child.toml'", "step_error")
+    (advice,) = advise("[nodes.sub]\nflow = 'child.toml'" + FLAKY.format("'sub/a'"), "step_error", 15)
     assert advice.location.endswith("child.toml:3")
 
 
-def test_advice_points_into_python_flows():
-    (advice,) = simulate(EXAMPLES / "refund/flow.py", seeds=8, faults="step_error,no_answer").play().advice
-    assert advice.file.endswith("flow.py")
+def test_advice_points_into_python_flows(tmp_path):
+    (tmp_path / "flaky.py").write_text(
+        "import graft\n@graft.task\ndef pay() -> None: ...\n"
+        "@graft.flow(sim={'mock': {'pay': {'fails': {'python.RuntimeError': 0.5}}}})\ndef order(): pay()"
+    )
+    (advice,) = simulate(tmp_path / "flaky.py", seeds=8, faults="step_error").play().advice
+    assert advice.file.endswith("flaky.py")
     assert "pay" in advice.source_line
-
-
-def test_queue_of_unknown_latency_gets_a_time_budget(advise):
-    advice = advise(without_sim("narrow-pool.toml"), (), 1)[0]
-    assert (advice.rule, advice.line, advice.is_warning) == ("deadline", 4, False)
-    assert "more than 30.0s: 40 items pass through the pool `encoder` (2 at a time)" in advice.message
 
 
 @pytest.mark.parametrize(

@@ -204,7 +204,7 @@ class HttpRouter:
 
     def gaps(self) -> Iterator[Gap]:
         for app in () if self._app_variables or self.app_files - {""} else sorted(self._changed_apps):
-            hint = "keep it in a public variable of its module, or return it from a [sim] snapshot function"
+            hint = "return it from a [sim] snapshot function; --real also finds it in the public variables of a module"
             yield Gap("real", app, f"the state of the app `{app}` was not found, and so not compared", hint)
 
     def _route(self, request: Request) -> HttpRoute | None:
