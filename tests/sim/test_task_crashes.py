@@ -61,7 +61,8 @@ def flow(body, module="", **options):
                 "left m incomplete",
             ),
             (
-                "os.makedirs('out', exist_ok=True)\nshards = [random.randrange(2) for _ in range(40)]\nfor n in (0, 1):\n"
+                "os.makedirs('out', exist_ok=True)\nshards = [random.randrange(2) for _ in range(40)]\n"
+                    "for n in (0, 1):\n"
                 "    Path('tmp').write_text(''.join(f'{row}\\n' for row in range(40) if shards[row] == n))\n"
                 "    os.replace('tmp', f'out/{n}') if not Path(f'out/{n}').exists() else os.remove('tmp')",
                 "in out/*",
