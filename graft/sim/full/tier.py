@@ -6,7 +6,6 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import (
-    AbstractContextManager,
     ExitStack,
     contextmanager,
     nullcontext,
@@ -62,6 +61,7 @@ class TrioTier:
 
     max_idle_events = MAX_IDLE_EVENTS
     injectors = INJECTORS
+    importing = staticmethod(importing)  # a subprocess that unpickles it need not import this module
 
     def __init__(self) -> None:
         self._nursery: trio.Nursery
@@ -124,10 +124,6 @@ class TrioTier:
                 world.steps.functions.variables.restore()
             for finding in RecoveryCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
                 world.checker.add(finding)
-
-    @staticmethod
-    def importing(target: str) -> AbstractContextManager[object]:
-        return importing(target)
 
     @contextmanager
     def isolate(self) -> Iterator[None]:
