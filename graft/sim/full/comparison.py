@@ -76,13 +76,15 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
     comparison = Comparison()
     if actual in references:
         return comparison
-    stable = _common_words(references)
+    stable, directories = _common_words(references), set[str]()
     *groups, own = (_by_stable_name(snapshot, stable) for snapshot in (*references, actual))
     names = {_mask(name, stable): name for snapshot in (actual, *references) for name in snapshot}
     for key in sorted(names, key=lambda key: (key not in (NEW_FILES, DELETED_FILES), key)):
         empty = evolve(next(group[key] for group in (*groups, own) if key in group), items=Counter())
         expected, found = [group.get(key, empty) for group in groups], own.get(key, empty)
         first, sizes = expected[0], {contents.items.total() for contents in expected}
+        if len(sizes) > 1 and first.unit != BYTE and first.file:
+            directories.add(dirname(first.file))
         if any(contents.items == found.items for contents in expected):
             continue
         if first.unit == BYTE and not (found.file in unfinished and found.items.total() < min(sizes)):
@@ -91,7 +93,7 @@ def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Contai
             comparison.unstable.append(names[key])
         elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
             comparison.differences.append(Difference(names[key], first, found, *examples))
-    for directory in sorted({dirname(name) for name in comparison.unstable} - {""}):  # it may be a partitioned table
+    for directory in sorted(directories - {""}):  # it may be a partitioned table
         *expected, found = (_merged(snapshot, directory) for snapshot in (*references, actual))
         if len({contents.items.total() for contents in expected}) == 1:
             comparison.unstable = [name for name in comparison.unstable if dirname(name) != directory]
