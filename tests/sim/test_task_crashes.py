@@ -62,7 +62,7 @@ def flow(body, module="", **options):
             ),
             (
                 "os.makedirs('out', exist_ok=True)\nshards = [random.randrange(2) for _ in range(40)]\n"
-                    "for n in (0, 1):\n"
+                "for n in (0, 1):\n"
                 "    Path('tmp').write_text(''.join(f'{row}\\n' for row in range(40) if shards[row] == n))\n"
                 "    os.replace('tmp', f'out/{n}') if not Path(f'out/{n}').exists() else os.remove('tmp')",
                 "in out/*",
@@ -202,6 +202,17 @@ def test_a_step_that_is_starting_is_not_taken_for_a_stuck_one(monkeypatch):
 def test_a_run_that_fails_because_of_another_is_a_symptom():
     sweep = sweep_tasks(flow("os.mkdir('out')", faults=["duplicate_run"]))
     assert (sweep.findings, [symptom.kind for symptom in sweep.symptoms]) == ({}, ["second_run"])
+
+
+def test_a_crash_is_blamed_for_the_failure_of_a_later_step():
+    node, module = "[nodes.read]\nneeds = ['load']\npython = 'real_code:read'", "def read(): int(Path('n').read_text())"
+    simulator = flow("if not Path('n').exists(): Path('n').write_text('1')", module, node=node)
+    assert findings(simulator, "load:crash@2").startswith("`load` cannot recover: `read` later raised ValueError")
+
+
+def test_a_file_that_is_deleted_and_written_again_is_no_leftover():
+    simulator = flow("for _ in 'ab':\n    Path('out').unlink(missing_ok=True)\n    Path('out').write_text('1')")
+    assert findings(simulator, "load:crash@2") == ""
 
 
 def test_an_unknown_format_is_a_gap():

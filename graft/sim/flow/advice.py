@@ -62,8 +62,8 @@ class Symptom(NamedTuple):
     """An observation about a step.
 
     It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code, or only because
-    of a `second_run`. Its retry changed the run's `outputs`.
-    Or it took effect in a run in which `approval` was `approved` or had `expired`.
+    of a `second_run`. Its retry changed the run's `outputs`. Or it took effect in a run in which `approval` was
+    `approved` or had `expired`.
     """
 
     kind: Literal["transient", "timeout", "request", "second_run", "outputs", "approved", "expired"]

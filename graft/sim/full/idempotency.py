@@ -146,14 +146,23 @@ class RecoveryCheck:
     # Verdicts
 
     def _never_recovers(self, call: TaskCall, samples: Sequence[FinishedRun]) -> bool:
-        """Return whether the retries of a disturbed call have failed for good, and the flow did not handle that."""
-        if call.previous is None or not call.error or call.disturbance or call.assignment.is_check:
+        """Return whether a call has failed for good because of an earlier fault, and the flow did not handle that."""
+        if not call.error or call.disturbance or call.assignment.is_check or self._culprit(call) is None:
             return False
         if any(call.key not in sample.returned for sample in samples):
             return False
         if not call.assignment.undoes_key and all(run.status == "succeeded" for run in self._world.runs):
             return False
         return call.key not in self._rerun(self._world.trial, Script(retry_seconds=LATE_SECONDS)).returned
+
+    def _culprit(self, failed: TaskCall) -> TaskCall | None:
+        """Return the crash that was the run's only fault, or else the step's first call if that was disturbed."""
+        crashes = [call for call in self._run.calls if call.is_killed and call.disturbance]
+        if crashes and len(self._world.injected) == 1:
+            return crashes[0]
+        first = next(call for call in self._run.calls if call.key == failed.key)
+        is_own = first is not failed and (first.disturbance or not first.error)
+        return first if is_own else None
 
     def _has_failed_request(self, call: TaskCall) -> bool:
         return bool(call.disturbance) and call.fault is not None and call.fault.kind == REQUEST_FAILURE
@@ -171,7 +180,7 @@ class RecoveryCheck:
 
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
         actual, runs = self._run.finished, [self._run.finished, *references]
-        transient = set[str]().union(*(reference.transient for reference in references))
+        transient = set[str]().union(*(run.transient for run in references)).difference(*map(_lasting, references))
         files = {contents.file for run in runs for contents in run.state.values()} - {""}
         own, *states = (_comparable(run, transient, files) for run in runs)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
@@ -208,12 +217,14 @@ class RecoveryCheck:
         return one_line(self._run.sandbox.view.hide_location(text))
 
     def _failure(self, last: TaskCall) -> Finding:
-        first = next(call for call in self._run.calls if call.key == last.key)
-        self._world.covered.retried.add(last.name)
-        text = self._text(f"`{last.name}` cannot recover: every retry raised {last.error[:300]}")
+        first = self._culprit(last)
+        assert first is not None
+        self._world.covered.retried.add(first.name)
+        subject = "every retry" if first.key == last.key else f"`{last.name}` later"
+        text = self._text(f"`{first.name}` cannot recover: {subject} raised {last.error[:300]}")
         fix = _ATOMIC if first.is_killed and first.open_files else _ACCEPT
         return Finding(
-            _RULES[self._has_failed_request(first)], last.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
+            _RULES[self._has_failed_request(first)], first.name, f"{text}\nfault: {self._text(self._cause(first))}", fix
         )
 
     def _finding(self, difference: Difference) -> Finding:
@@ -264,12 +275,21 @@ class RecoveryCheck:
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
 
 
+def _with_parents(name: str) -> Iterator[str]:
+    return map(str, (PurePath(name), *PurePath(name).parents))
+
+
+def _lasting(run: FinishedRun) -> set[str]:
+    """Return the new paths that a run has kept, and their origins. It may have deleted them before."""
+    paths = {path for name in (run.state[NEW_FILES].items if run.state else ()) for path in _with_parents(name)}
+    return paths.union(run.origins.values())
+
+
 def _comparable(run: FinishedRun, transient: set[str], files: set[str]) -> Snapshot:
     """Return a run's state without leftover temporary files, and with the originals of the `files` that it kept."""
 
     def is_leftover(name: str) -> bool:
-        paths = (str(path) for path in (PurePath(name), *PurePath(name).parents))
-        return any(path in transient or run.origins.get(path) in transient for path in paths)
+        return any(path in transient or run.origins.get(path) in transient for path in _with_parents(name))
 
     if NEW_FILES not in run.state:
         return run.state
