@@ -28,6 +28,7 @@ params.code = { type = "int", default = 0 }
 nodes.items = { for_each = [1, 2], run = "echo hello" }
 nodes.last = { needs = ["items"], run = 'exit "$CODE"', env = { CODE = "${ params.code }" } }
 outputs.result = "${ items.out }"
+sim.mock.items.fails = { "exit.1" = 0.9 }
 """
 JSON_COMMANDS = """
     run flow.toml --id good; run flow.toml --id bad --code 1; retry bad; runs; show good; show bad; show bad/last;

@@ -159,6 +159,7 @@ def test_example_survives_a_crash(project, name):
     assert name == "sitemap" or counts.total() == len(counts) + 1  # the crawler may have had other pages in flight
 
 
+@pytest.mark.release
 def test_examples_survive_the_loss_of_the_leader_of_three_members(project):
     leader = project.directory / ".graft-dev/leader.pid"
     project.spawn("dev", stop=subprocess.Popen.terminate)

@@ -67,6 +67,7 @@ def test_etl_survives_a_crash(installed, tmp_path):
     assert b"revenue.parquet" in subprocess.check_output([installed.graft, "artifacts", "a"], **options)
 
 
+@pytest.mark.release
 def test_etl_survives_the_loss_of_the_leader_of_three_members(installed, tmp_path):
     project, leader = Project(tmp_path), tmp_path / ".graft-dev/leader.pid"
     graft = ["sh", "-c", '. .graft-dev/env && exec "$0" "$@"', installed.graft]

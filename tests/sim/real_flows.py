@@ -4,6 +4,8 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from textwrap import indent
 
+import pytest
+
 from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.sweep import CYCLE, FlowSweep
 from graft.testing.simulation import TestedFlow
@@ -37,6 +39,12 @@ def native_connect(port):
     return is_connected
 """
 """Functions that raise no audit events, like those of a C library."""
+
+
+@pytest.fixture(autouse=True)
+def small_working_directory(tmp_path, monkeypatch):
+    """Leave the repository, which real tasks would get a copy of."""
+    monkeypatch.chdir(tmp_path)
 
 
 def project_bytes(root=None):

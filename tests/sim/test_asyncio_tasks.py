@@ -6,6 +6,7 @@ from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.full.tier import TrioTier
 from graft_dsl import compile_text
+from tests.sim.real_flows import small_working_directory  # noqa: F401
 from tests.support.matrices import sizes
 
 TASKS = """

@@ -23,6 +23,7 @@ from graft.sim.tiers import CORE, choose_tier, make_tier
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file
+from tests.sim.real_flows import small_working_directory  # noqa: F401
 from tests.support.matrices import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"

@@ -32,6 +32,7 @@ from graft.sim.store import SimulatedStore
 from graft.testing.simulation import TestedFlow
 from graft_dsl import compile_file, compile_text
 from tests.sim.bug_search import hunt_members, simulator
+from tests.sim.real_flows import small_working_directory  # noqa: F401
 from tests.support.matrices import release_unless, sizes
 
 GALLERY = Path(__file__).resolve().parents[2] / "examples" / "sim-gallery"

@@ -5,6 +5,7 @@ import pytest
 from graft.app.simulation.advice import hint_for_file
 from graft.errors import UsageError
 from graft.testing import play, simulate
+from tests.sim.real_flows import small_working_directory  # noqa: F401
 
 SITE = """
 from graft import approval, flow, fn, shell

@@ -102,9 +102,9 @@ class Tier(Protocol):
     def supervise(self, world: Any) -> AbstractContextManager[None]:
         """Enclose the run of a `FlowWorld` with the tier's own preparation and checks."""
 
-    @staticmethod
-    def importing(target: str) -> AbstractContextManager[object]:
-        """Enclose the import of an async flow's code."""
+    @property
+    def importing(self) -> Callable[[str], AbstractContextManager[object]]:
+        """A picklable function that encloses the import of an async flow's code."""
 
     def isolate(self) -> AbstractContextManager[object]:
         """Enclose an activation of an async flow, which must not notice the tier."""

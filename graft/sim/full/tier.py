@@ -61,7 +61,8 @@ class TrioTier:
 
     max_idle_events = MAX_IDLE_EVENTS
     injectors = INJECTORS
-    importing = staticmethod(importing)  # a subprocess that unpickles it need not import this module
+    # A subprocess that unpickles this need not import the tier.
+    importing = staticmethod(importing)
 
     def __init__(self) -> None:
         self._nursery: trio.Nursery

@@ -98,7 +98,7 @@ def test_a_param_keeps_the_flag(graft, write, monkeypatch):
     assert outputs(graft("run", "flow.toml", "--executor", "Ada L.")) == {"a": "Ada L."}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_library_moves_a_flow(plugins):
     @library.task(executor="absent")
     def double(number: int) -> int:
