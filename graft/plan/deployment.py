@@ -29,6 +29,15 @@ TriggerKind = Literal["webhook", "file", "flow"]
 
 MAX_TRIGGERS: Final = 32  # per flow
 
+SIGNATURE_HEADERS: Final = {
+    "stripe": ("stripe-signature",),
+    "slack": ("x-slack-signature",),
+    "standard": ("webhook-signature", "svix-signature"),
+}
+"""The webhook schemes that sign a timestamp, each with the headers that can carry its signature."""
+WEBHOOK_SCHEMES: Final = ("token", "hmac", *SIGNATURE_HEADERS)
+TIMESTAMPED_SINCE: Final = 12  # the cluster version. An older member would reject every delivery
+
 
 @frozen
 class DeclaredSchedule:
@@ -87,7 +96,7 @@ class DeclaredTrigger:
     Attributes:
         name: Its name within the flow.
         kind: The kind of event.
-        source: A webhook's authentication (`token` or `hmac`), an absolute file pattern, or the upstream flow's name.
+        source: A webhook's scheme (`WEBHOOK_SCHEMES`), an absolute file pattern, or the upstream flow's name.
         params: An expression for the table of params.
         when: A condition that an event must meet.
         secret: The secret that authenticates a webhook. The path of a file is absolute.
@@ -109,6 +118,11 @@ class DeclaredTrigger:
     settle_ms: int = 0
     statuses: tuple[str, ...] = ()
     marker: str = ""
+
+    @property
+    def is_timestamped(self) -> bool:
+        """True for a webhook whose scheme signs a timestamp."""
+        return self.kind == "webhook" and self.source in SIGNATURE_HEADERS
 
     def describe(self) -> str:
         """Return a one-line description of the event."""

@@ -105,6 +105,8 @@ def test_triggers_do_not_change_the_plan_hash(tmp_path):
         ("webhook = 'token', secret = 'hunter2'", "must name one of"),
         ("webhook = 'token', secret = 'HOOK', header = 'X-Key: 1'", "invalid `header`"),
         ("webhook = 'token', secret = 'HOOK', delivery_id = 'trigger.body.id'", "constant `delivery_id`"),
+        ("webhook = 'stripe', secret = 'HOOK', header = 'X-Slack-Signature'", "signature from Stripe-Signature"),
+        ("webhook = 'slack', secret = 'HOOK', header = 'X-Key'", "signature from X-Slack-Signature"),
     ],
 )
 def test_diagnostics(tmp_path, keys, message):
@@ -112,3 +114,20 @@ def test_diagnostics(tmp_path, keys, message):
         compiled(tmp_path / "flow.toml", f"{FLOW}triggers = [{{ {keys} }}]\n")
     [error] = [diagnostic for diagnostic in raised.value.diagnostics if diagnostic.severity == "error"]
     assert message in error.message
+
+
+@pytest.mark.parametrize(
+    ("keys", "scheme"),
+    [
+        ("webhook = 'hmac', header = 'Stripe-Signature', delivery_id = '${ trigger.body.id }'", "stripe"),
+        ("webhook = 'token', header = 'x-slack-signature'", "slack"),
+        ("webhook = 'hmac', header = 'Webhook-Signature'", "standard"),
+        ("webhook = 'hmac', header = 'Svix-Signature'", "standard"),
+        ("webhook = 'hmac', header = 'Webhook-Signature', delivery_id = '${ hash(trigger.body) }'", None),
+        ("webhook = 'stripe', header = 'Stripe-Signature'", None),
+    ],
+)
+def test_header_of_another_scheme_is_a_warning(tmp_path, keys, scheme):
+    flow = compiled(tmp_path / "flow.toml", f"{FLOW}triggers = [{{ secret = 'HOOK', {keys} }}]\n")
+    expected = [f'set webhook = "{scheme}", and remove `header`'] if scheme else []
+    assert [warning.suggestion for warning in flow.warnings if warning.code == "GR522"] == expected

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from graft.plan.deployment import TriggerKind
+from graft.plan.deployment import WEBHOOK_SCHEMES, TriggerKind
 from graft_dsl.grammar.shapes import (
     Anything,
     Condition,
@@ -24,13 +24,13 @@ RUN_ENDS: Final = ("succeeded", "failed", "timed_out", "cancelled")
 TRIGGER = Fields(
     {
         "name": KeySpec(Text("a name"), "the trigger's name (default: `webhook`, `file` or `flow`)"),
-        "webhook": KeySpec(OneOf(("token", "hmac")), "start on an HTTP request that authenticates this way"),
+        "webhook": KeySpec(OneOf(WEBHOOK_SCHEMES), "start on an HTTP request that authenticates with this scheme"),
         "secret": KeySpec(Text("the name of a secret", plain=True), "the entry of `[secrets]` with the token or key"),
         "header": KeySpec(
             Text("a header name", plain=True),
-            "the header with the token (default: `Authorization`) or signature (default: `X-Hub-Signature-256`)",
+            "the header with the `token` (default: `Authorization`) or `hmac` (default: `X-Hub-Signature-256`)",
         ),
-        "delivery_id": KeySpec(TemplateText(), "what identifies a delivery (default: a well-known header)"),
+        "delivery_id": KeySpec(TemplateText(), "what identifies a delivery (default: the sender's event id)"),
         "file": KeySpec(Text("a glob pattern", plain=True), "start when a matching file is complete"),
         "settle": KeySpec(Duration(), "how long the file must stay unchanged (default: 10s, or 0s with `marker`)"),
         "marker": KeySpec(Text("a suffix", plain=True), 'wait for a marker file with this extra suffix, e.g. ".done"'),

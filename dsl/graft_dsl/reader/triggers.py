@@ -8,7 +8,7 @@ import re
 from typing import Any, Final
 
 from graft.plan import DeclaredSecret
-from graft.plan.deployment import LOCAL_NAME, MAX_TRIGGERS, DeclaredTrigger, TriggerKind
+from graft.plan.deployment import LOCAL_NAME, MAX_TRIGGERS, SIGNATURE_HEADERS, DeclaredTrigger, TriggerKind
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import FlowDecl, StartRuleDecl
 from graft_dsl.diagnostics import At
@@ -43,6 +43,7 @@ def check_triggers(flow: FlowDecl) -> None:
         _check_keys(flow, trigger, kinds[0])
         if kinds[0] == "webhook":
             _check_secret(flow, trigger)
+            _check_header(flow, trigger)
         _check_expressions(flow, trigger)
 
 
@@ -81,6 +82,24 @@ def _check_secret(flow: FlowDecl, trigger: StartRuleDecl) -> None:
     elif "secret" in trigger.keys and trigger.keys["secret"] not in flow.secrets:
         message = "`secret` must name one of the flow's secrets"
         flow.report.error("GR521", message, (*trigger.at, "secret"), suggestion=suggestion)
+
+
+def _check_header(flow: FlowDecl, trigger: StartRuleDecl) -> None:
+    """Report a `header` that does not go with the scheme. With `token` or `hmac`, released flows may have one."""
+    keys, at = trigger.keys, (*trigger.at, "header")
+    if "header" not in keys or "webhook" not in keys:
+        return
+    scheme, header = keys["webhook"], keys["header"].lower()
+    owner = next((name for name, headers in SIGNATURE_HEADERS.items() if header in headers), None)
+    fix = "remove `header`" if owner is None else f'set webhook = "{owner}", and remove `header`'
+    if scheme in SIGNATURE_HEADERS:
+        if owner != scheme:
+            message = f"the scheme `{scheme}` reads its signature from {SIGNATURE_HEADERS[scheme][0].title()}"
+            flow.report.error("GR521", message, at, suggestion=fix)
+    # Some senders put a plain HMAC in `Webhook-Signature`. They send no `Webhook-Id`, so they need a `delivery_id`.
+    elif owner is not None and not (header == "webhook-signature" and "delivery_id" in keys):
+        message = f"`{scheme}` cannot verify the timestamped signature in {header.title()}, and rejects every delivery"
+        flow.report.warning("GR522", message, at, suggestion=fix)
 
 
 def _check_expressions(flow: FlowDecl, trigger: StartRuleDecl) -> None:
@@ -123,7 +142,7 @@ def _trigger(flow: FlowDecl, keys: dict[str, Any]) -> DeclaredTrigger:
         params=params_tree(keys),
         when=keys["when"].tree if "when" in keys else None,
         secret=_secret(flow, keys["secret"]) if "secret" in keys else None,
-        header=keys.get("header", "").lower(),
+        header="" if source in SIGNATURE_HEADERS else keys.get("header", "").lower(),
         delivery_id=keys["delivery_id"].tree if "delivery_id" in keys else None,
         settle_ms=keys.get("settle", DEFAULT_SETTLE_MS if kind == "file" and "marker" not in keys else 0),
         statuses=tuple(sorted(statuses)),

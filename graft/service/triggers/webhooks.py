@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import base64
 import codecs
-import hmac
 import os
 import zlib
 from collections.abc import Mapping
 from contextlib import suppress
 from email.message import Message
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
@@ -19,12 +18,15 @@ from attrs import Factory, frozen
 
 from graft.api.validation import read_json
 from graft.engine.driver.host import Host
-from graft.engine.registries.triggers import FAILED
-from graft.errors import Denied, ExpressionError, Rejected, RunConflict, UsageError
+from graft.engine.registries.triggers import DUPLICATE, FAILED
+from graft.errors import Denied, ExpressionError, GraftError, Rejected, RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.plan.quantities import render_size
 from graft.plan.tags import escape_input
+from graft.service.triggers import signatures
+from graft.service.triggers.deliveries import REJECTED, VERIFIED, DeliveryLog
 from graft.service.triggers.firing import ActiveTrigger, Event, Firing, evaluate
+from graft.service.triggers.signatures import BadCredential
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.decompression import ENCODINGS, Decoder, UnknownEncoding
 from graft.worker.secrets import SecretResolver
@@ -33,12 +35,17 @@ MAX_FORM_FIELDS: Final = 1000
 FORM: Final = "application/x-www-form-urlencoded"
 GITHUB_HEADERS: Final = ("x-github-event", "x-github-delivery", "x-hub-signature-256")
 DEFAULT_CHARSETS: Final = ("ascii", "iso8859-1", "utf-8")  # HTTP libraries declare these for UTF-8 content too
+BODY_HEADERS: Final = {"stripe": {"content-type": "application/json"}, "slack": {"content-type": FORM}}
+"""How to decode the bodies that contain their signed id. A replay could change the request's own headers."""
 
-MIN_SECRET_LENGTH: Final = 16
 MAX_ID_LENGTH: Final = 256
-DEFAULT_HEADERS: Final = {"token": "authorization", "hmac": "x-hub-signature-256"}
 ID_HEADERS: Final = ("idempotency-key", "x-github-delivery", "x-gitlab-event-uuid", "webhook-id")
 CREDENTIAL_HEADERS: Final = frozenset({"authorization", "proxy-authorization", "cookie"})
+SENDER_MESSAGES: Final = {  # with a hint, by the reason of an `Unauthenticated`
+    "token": ("unknown webhook, or invalid token or signature", None),
+    "too_large": ("the request body exceeds the size limit", "see `web.max_webhook_size`"),
+    "no_secret": ("this webhook's secret is unavailable", "see `graft flows show`"),
+}
 
 
 # Decoding
@@ -99,7 +106,7 @@ def _parse(body: bytes, media_type: str, charset: str) -> Any:
 
 
 def _with_payload(form: Any) -> Any:
-    """Add the fields of the JSON that GitHub sends in `payload`, which remains a string."""
+    """Add the fields of the JSON that GitHub and Slack send in `payload`, which remains a string."""
     if isinstance(form, dict) and form.keys() == {"payload"} and isinstance(form["payload"], str):
         with suppress(UsageError):
             if isinstance(event := read_json(form["payload"].encode(), "the payload"), dict):
@@ -122,75 +129,96 @@ class Delivery:
     max_bytes: int = 1 << 20
 
 
-async def deliver(host: Host, delivery: Delivery) -> Firing:
+@frozen
+class UrlCheck(Firing):
+    """The answer to a sender that checks the webhook's URL: the JSON body and the headers of the response."""
+
+    outcome: str = VERIFIED
+    reason: str = "answered the sender's URL check"
+    body: dict[str, Any] = Factory(dict)
+    headers: dict[str, str] = Factory(dict)
+
+
+class Unauthenticated(Denied):
+    """A delivery was rejected before it proved that it knows the secret.
+
+    The message is for the sender. `cause` is for the flow's owners, and is empty if the webhook does not exist.
+    """
+
+    def __init__(self, reason: str, cause: str = "") -> None:
+        message, hint = SENDER_MESSAGES[reason]
+        super().__init__(message, reason=reason, hint=hint)
+        self.cause = cause
+
+
+async def deliver(host: Host, log: DeliveryLog, delivery: Delivery) -> Firing:
     """Handle a delivery on an up-to-date member, and return once its outcome is durable.
 
     Raises:
-        Denied: If the webhook does not exist, or the credential is wrong. A sender cannot tell which.
+        Unauthenticated: If the webhook does not exist or the credential is wrong, and a sender cannot tell which. Also
+            if the body is too large, or the secret is unavailable. Nothing has been written.
         UsageError: If the delivery has no id, or does not yield valid params.
         Rejected: If the sender should try again later.
     """
     while True:
-        trigger = await _authenticate(host, delivery)
-        await trigger.report("")
+        trigger, key = await _authenticate(host, log, delivery)
+        event = await _read_event(trigger, delivery)
         try:
-            firing = await _fire(trigger, delivery)
-        except RunConflict as conflict:
-            if not trigger.is_current:
+            await trigger.report("")  # earlier releases replicated the problems with a secret
+            firing = _url_check(trigger, delivery, event, key) or await trigger.fire(event)
+        except GraftError as error:
+            if isinstance(error, RunConflict) and not trigger.is_current:
                 continue
-            raise Rejected(conflict.message, reason="overloaded", hint="send the delivery again later") from None
+            log.add(trigger, Firing(REJECTED, reason=error.message), event.label)
+            if isinstance(error, RunConflict):
+                raise Rejected(error.message, reason="overloaded", hint="send the delivery again later") from None
+            raise
         if firing.outcome == FAILED:
             raise UsageError(f"no run was started: {firing.reason}")
+        if firing.outcome in (DUPLICATE, VERIFIED):
+            log.add(trigger, firing, event.id if firing.outcome == DUPLICATE else "")
         return firing
 
 
-async def _fire(trigger: ActiveTrigger, delivery: Delivery) -> Firing:
-    data: dict[str, Any] = {}
-    try:
-        data = await trio.to_thread.run_sync(_event_data, trigger, delivery)
-        delivery_id = _delivery_id(trigger, delivery, data)
-    except (UsageError, ExpressionError) as error:
-        return await trigger.fire(Event("", "(unidentified delivery)", data, Firing(FAILED, reason=error.message)))
-    return await trigger.fire(Event(delivery_id, delivery_id, data))
+def _url_check(trigger: ActiveTrigger, delivery: Delivery, event: Event, key: bytes) -> UrlCheck | None:
+    scheme, body = trigger.declared.source, event.data.get("body")
+    if scheme == "slack" and _field(body, "type") == "url_verification":
+        return UrlCheck(body={"challenge": _field(body, "challenge")})
+    if scheme == "standard" and (challenge := delivery.headers.get("webhook-challenge")):
+        return UrlCheck(headers={"webhook-challenge-response": signatures.answer_challenge(key, challenge)})
+    return None
 
 
 # Authentication
 
 
-async def _authenticate(host: Host, delivery: Delivery) -> ActiveTrigger:
+async def _authenticate(host: Host, log: DeliveryLog, delivery: Delivery) -> tuple[ActiveTrigger, bytes]:
+    """Return the webhook and its key, or list the delivery as rejected and raise Unauthenticated."""
     name = f"{delivery.flow}:{delivery.trigger}"
     trigger = ActiveTrigger(host, name) if name in host.engine.state.triggers else None
-    if trigger is not None and trigger.declared.kind == "webhook":
-        credential = delivery.headers.get(_credential_header(trigger), "").strip().encode("latin-1", "replace")
-        if credential and _is_valid(trigger.declared.source, credential, await _secret(trigger), delivery.body):
-            return trigger
-    raise Denied("unknown webhook, or invalid token or signature", reason="token")
-
-
-def _credential_header(trigger: ActiveTrigger) -> str:
-    return trigger.declared.header or DEFAULT_HEADERS.get(trigger.declared.source, "")
-
-
-def _is_valid(method: str, credential: bytes, secret: bytes, body: bytes) -> bool:
-    if method == "token":
-        scheme, _, token = credential.partition(b" ")
-        return hmac.compare_digest(token.strip() if scheme.lower() == b"bearer" else credential, secret)
-    signature, expected = credential.removeprefix(b"sha256="), hmac.digest(secret, body, "sha256")
-    is_valid_hex = hmac.compare_digest(signature.lower(), expected.hex().encode())
-    return is_valid_hex or hmac.compare_digest(signature, base64.b64encode(expected))
-
-
-async def _secret(trigger: ActiveTrigger) -> bytes:
-    """Read the webhook's secret. If it is unusable, tell the flow's owners why, but not the sender."""
+    reason = "too_large" if len(delivery.body) > delivery.max_bytes else "token"
+    if trigger is None or trigger.declared.kind != "webhook":
+        raise Unauthenticated(reason)
     try:
-        return await _read_secret(trigger)
+        if reason == "too_large":
+            raise BadCredential(f"the body exceeds {render_size(delivery.max_bytes)}; see `web.max_webhook_size`")
+        signatures.require_credential(trigger.declared, delivery.headers)
+        key = await _read_key(trigger)
+        log.report(trigger, "")
+        signatures.verify(trigger.declared, delivery.headers, delivery.body, key, host.environment.clock.wall())
+    except BadCredential as error:
+        cause = str(error)
     except UsageError as error:
-        if not trigger.problem:  # the sender is not authenticated, so it must not cause repeated writes
-            await trigger.report(error.message)
-    raise Rejected("this webhook's secret is unavailable", reason="no_secret", hint="see `graft flows show`")
+        reason, cause = "no_secret", error.message
+        log.report(trigger, cause)
+    else:
+        return trigger, key
+    log.add(trigger, Firing(REJECTED, reason=cause))
+    raise Unauthenticated(reason, cause)
 
 
-async def _read_secret(trigger: ActiveTrigger) -> bytes:
+async def _read_key(trigger: ActiveTrigger) -> bytes:
+    """Read the key from the webhook's secret. Raises UsageError, whose message the sender must not see."""
     secret, member = trigger.declared.secret, trigger.host.member
     if secret is None:
         raise UsageError("the webhook has no secret")
@@ -204,27 +232,53 @@ async def _read_secret(trigger: ActiveTrigger) -> bytes:
             value = await trio.to_thread.run_sync(SecretResolver().resolve, secret, Path(), abandon_on_cancel=True)
         except StepFailure:
             raise UsageError(f"member {member} cannot read {source} as text") from None
-    if len(value) < MIN_SECRET_LENGTH:
-        raise UsageError(f"on member {member}, {source} must hold a secret of at least {MIN_SECRET_LENGTH} characters")
-    return os.fsencode(value)
+    try:
+        return signatures.decode_key(trigger.declared, value)
+    except ValueError as expected:
+        raise UsageError(f"on member {member}, {source} must hold {expected}") from None
 
 
 # Content
 
 
+async def _read_event(trigger: ActiveTrigger, delivery: Delivery) -> Event:
+    data: dict[str, Any] = {}
+    try:
+        data = await trio.to_thread.run_sync(_event_data, trigger, delivery)
+        delivery_id = _delivery_id(trigger, delivery, data)
+    except (UsageError, ExpressionError) as error:
+        return Event("", "(unidentified delivery)", data, Firing(FAILED, reason=error.message))
+    return Event(delivery_id, delivery_id, data)
+
+
 def _event_data(trigger: ActiveTrigger, delivery: Delivery) -> dict[str, Any]:
-    hidden = CREDENTIAL_HEADERS | {_credential_header(trigger)}
+    hidden = CREDENTIAL_HEADERS.union(signatures.credential_headers(trigger.declared))
     headers = {name: value for name, value in delivery.headers.items() if name not in hidden}
-    body = decode_body(delivery.body, delivery.headers, delivery.max_bytes)
+    scheme = trigger.declared.source
+    body = decode_body(delivery.body, BODY_HEADERS.get(scheme, delivery.headers), delivery.max_bytes)
+    body = _with_payload(body) if scheme == "slack" else body
     data: dict[str, Any] = escape_input({"body": body, "headers": headers, "query": dict(delivery.query)})
     return data
 
 
 def _delivery_id(trigger: ActiveTrigger, delivery: Delivery, data: dict[str, Any]) -> str:
+    """Return a delivery's id. By default, a scheme that signs one uses only that, so a replay cannot change it."""
+    scheme = trigger.declared.source
     if trigger.declared.delivery_id is not None:
         value = evaluate(trigger.declared.delivery_id, data, "delivery_id")
+    elif scheme == "standard":
+        value = signatures.standard_header(delivery.headers, "id")
+    elif scheme == "slack":  # a command or an interaction has no `event_id`, but its `trigger_id` makes the body unique
+        value = _field(data["body"], "event_id") or sha256(delivery.body).hexdigest()[:32]
+    elif scheme == "stripe":
+        if (value := _field(data["body"], "id")) is None:
+            raise UsageError("the body has no `id`, so it is not a Stripe event; set the trigger's `delivery_id`")
     elif (value := next(filter(None, map(delivery.headers.get, ID_HEADERS)), None)) is None:
         raise UsageError("the delivery has no id; send an Idempotency-Key header, or set the trigger's `delivery_id`")
     if type(value) not in (str, int) or not 0 < len(str(value)) <= MAX_ID_LENGTH:
         raise UsageError(f"the delivery id must be an integer, or a string of 1 to {MAX_ID_LENGTH} characters")
     return str(value)
+
+
+def _field(body: Any, name: str) -> Any:
+    return body.get(name) if isinstance(body, dict) else None

@@ -82,7 +82,7 @@ async def test_wrong_token_looks_like_an_unknown_webhook(triggers):
     responses += [await post(triggers, path=path) for path in ("g/triggers/webhook", "files/triggers/file")]
     assert {(response.status_code, response.text) for response in responses} == {(401, responses[0].text)}
     assert (await triggers.status()).firings == ()
-    assert [record.reason for record in triggers.api.audit] == ["token"]
+    assert [record.reason for record in triggers.api.audit] == ["token"] * 3  # missing, wrong and unknown
 
 
 async def test_signature_covers_the_body(triggers):
