@@ -1,32 +1,74 @@
 import { Zap } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Badge, Card, Code, type Column, Empty, Facts, Notice, Table, Time, toneOf } from "../components";
-import { humanize, plural } from "../lib/format";
+import { Badge, Card, Code, type Column, Empty, Facts, Notice, Table, Time, type Tone } from "../components";
+import { formatCount, humanize, plural } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import type { Flow } from "./queries";
+import "./triggers.css";
+
+const TONES: Record<string, Tone> = { started: "success", failed: "danger", rejected: "danger" };
 
 const COLUMNS: Column<Schemas["FiringView"]>[] = [
-  { title: "Event", cell: ({ event }) => <code>{event}</code> },
   {
     title: "Outcome",
-    cell: ({ outcome }) => (
-      <Badge tone={outcome === "started" ? "success" : toneOf(outcome)}>{humanize(outcome)}</Badge>
+    className: "narrow",
+    cell: ({ outcome, repeats }) => (
+      <>
+        <Badge tone={TONES[outcome]}>{humanize(outcome)}</Badge>
+        {repeats > 0 && <div className="muted small">{formatCount(repeats + 1)} times</div>}
+      </>
     ),
   },
   {
-    title: "Run",
-    cell: ({ run_id, reason }) =>
-      run_id ? (
-        <Link className="name truncate" to={runUrl(run_id)}>
-          {run_id}
-        </Link>
-      ) : (
-        <span className="muted">{reason}</span>
-      ),
+    title: "Event",
+    className: "trigger-event",
+    cell: ({ event, run_id, reason }) => (
+      <>
+        {event && <code>{event}</code>}
+        {run_id ? (
+          <Link className="name" to={runUrl(run_id)}>
+            {run_id}
+          </Link>
+        ) : (
+          <div className={event ? "muted" : undefined}>{reason}</div>
+        )}
+      </>
+    ),
   },
   { title: "Time", className: "end muted", cell: ({ at }) => <Time at={at} /> },
 ];
+
+function Rejections({ trigger: { member, rejected } }: { trigger: Schemas["TriggerView"] }) {
+  return (
+    <>
+      {rejected ? formatCount(rejected) : "None"} <span className="muted">by member {member} since it started</span>
+    </>
+  );
+}
+
+function Trigger({ trigger }: { trigger: Schemas["TriggerView"] }) {
+  const events = [...trigger.deliveries, ...trigger.firings].toSorted((a, b) => b.at - a.at);
+  return (
+    <Card flush title={trigger.name} actions={<Badge>{humanize(trigger.kind)}</Badge>}>
+      <div className="card-body stack">
+        {trigger.problem && <Notice tone="danger">{trigger.problem}</Notice>}
+        <Facts
+          items={{
+            "Starts on": trigger.description,
+            "Webhook path": trigger.url_path && <Code>{trigger.url_path}</Code>,
+            Pending: trigger.pending > 0 && plural(trigger.pending, "event"),
+            Rejected: trigger.member && <Rejections trigger={trigger} />,
+            Events: !events.length && "None yet",
+          }}
+        />
+      </div>
+      {events.length > 0 && (
+        <Table label="Recent events" rows={events} rowKey={(_, index) => index} columns={COLUMNS} />
+      )}
+    </Card>
+  );
+}
 
 export function Triggers({ flow: { triggers } }: { flow: Flow }) {
   if (!triggers.length)
@@ -37,22 +79,5 @@ export function Triggers({ flow: { triggers } }: { flow: Flow }) {
         </Empty>
       </Card>
     );
-  return triggers.map((trigger) => (
-    <Card flush key={trigger.name} title={trigger.name} actions={<Badge>{humanize(trigger.kind)}</Badge>}>
-      <div className="card-body stack">
-        {trigger.problem && <Notice tone="danger">{trigger.problem}</Notice>}
-        <Facts
-          items={{
-            "Starts on": trigger.description,
-            "Webhook path": trigger.url_path && <Code>{trigger.url_path}</Code>,
-            Pending: trigger.pending > 0 && plural(trigger.pending, "event"),
-            Events: !trigger.firings.length && "None yet",
-          }}
-        />
-      </div>
-      {trigger.firings.length > 0 && (
-        <Table label="Recent events" rows={trigger.firings} rowKey={(_, index) => index} columns={COLUMNS} />
-      )}
-    </Card>
-  ));
+  return triggers.map((trigger) => <Trigger key={trigger.name} trigger={trigger} />);
 }
