@@ -186,6 +186,18 @@ async def test_list_is_bounded_and_a_flood_takes_one_entry(triggers):
     assert "private" not in json.dumps(trigger) + repr(triggers.api.audit)
 
 
+async def test_deliveries_stay_in_their_namespace(triggers):
+    await deploy(triggers, "stripe")
+    default, triggers.service = triggers.service, triggers.service.for_caller("ann", frozenset({"operator"}), "billing")
+    triggers.host.namespace_variables["billing"] = {"TEST_HOOK": SECRET}
+    await deploy(triggers, "stripe")
+    for headers in (sign("stripe", event()), sign("stripe", event()), {}):
+        await post(triggers, event(), headers, "billing%5Ef/triggers/webhook")
+    status = await triggers.status()
+    assert [entry.run_id for entry in status.deliveries] == ["", *await triggers.run_ids()]
+    assert (status.rejected, (await default.deployment("f")).triggers[0].rejected) == (1, 0)
+
+
 async def test_new_schemes_need_cluster_version_12(triggers, monkeypatch):
     monkeypatch.setattr(RaftDriver, "version", 11, raising=False)
     with pytest.raises(Rejected, match="requires cluster version 12"):
