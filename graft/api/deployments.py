@@ -22,9 +22,10 @@ class FiringView:
     Attributes:
         at: When, as Unix time in milliseconds.
         event: A delivery id, a file's path, or the id of the upstream run.
-        outcome: `started`, `ignored` or `failed`.
+        outcome: `started`, `ignored` or `failed`; in `deliveries`, `rejected`, `duplicate` or `verified`.
         run_id: The run that started, if any.
         reason: Why none started.
+        repeats: In `deliveries`, the number of earlier ones with the same event, outcome and reason.
     """
 
     at: int
@@ -32,6 +33,7 @@ class FiringView:
     outcome: str
     run_id: str
     reason: str
+    repeats: int = 0
 
 
 @frozen
@@ -46,6 +48,10 @@ class TriggerView:
         problem: What currently keeps it from starting runs, if anything.
         pending: The number of finished upstream runs that it has yet to handle.
         firings: The latest events, newest first.
+        member: For a webhook, the running member that reports the next two fields, if any. They cover only the
+            deliveries that it has received since it started.
+        rejected: The number of rejected deliveries.
+        deliveries: The latest rejected deliveries, duplicates and URL checks, newest first. They are not in `firings`.
     """
 
     name: str
@@ -55,6 +61,9 @@ class TriggerView:
     problem: str
     pending: int
     firings: tuple[FiringView, ...]
+    member: str = ""
+    rejected: int = 0
+    deliveries: tuple[FiringView, ...] = ()
 
 
 @frozen
@@ -125,6 +134,10 @@ class DeploymentView:
     number: int
     content: Deploy
     triggers: tuple[TriggerView, ...] = ()
+
+    @property
+    def has_webhooks(self) -> bool:
+        return any(trigger.kind == "webhook" for trigger in self.triggers)
 
     @property
     def predecessor(self) -> int:

@@ -22,6 +22,7 @@ from graft.storage.lock import LOCK, read_lock_owner
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
+    from graft.api.deployments import DeploymentView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.runs import EventView, StepProgress
@@ -161,6 +162,18 @@ async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIte
             f"unix:{path}", patience_seconds=0.0, call_seconds=OWNER_TIMEOUT_SECONDS, namespace=namespace
         ) as client:
             yield client
+
+
+async def query_deliveries(data: str, namespace: str, stored: DeploymentView) -> DeploymentView:
+    """Add the webhook deliveries that the owner has in memory, unless it does not respond."""
+    if not (stored.has_webhooks and has_owner(data)):
+        return stored
+    try:
+        async with open_owner(Path(data), namespace) as owner:
+            live = await owner.deployment(stored.summary.name)
+    except GraftError:
+        return stored
+    return evolve(stored, triggers=live.triggers) if live.summary == stored.summary else stored
 
 
 async def query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:

@@ -88,10 +88,10 @@ from graft.client.operations import remove_member, submit
 from graft.client.starts import Started, StartRequests, generate_run_id, retention_message
 from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
 from graft.client.trio_thread import TrioThread
-from graft.errors import AbsentValue, GraftError, UnknownRun
+from graft.errors import AbsentValue, GraftError, UnknownRun, too_old
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.plan import Plan
-from graft.plan.deployment import DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
+from graft.plan.deployment import TIMESTAMPED_SINCE, DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.limits import Limits
@@ -854,6 +854,9 @@ class Client:
         The flow's schedules and triggers switch atomically, and active runs keep their version. If nothing differs
         from the current version, no version is added.
         """
+        is_timestamped = any(trigger.is_timestamped for trigger in request.triggers)  # an older member would accept it
+        if is_timestamped and (cluster_version := (await self.status()).cluster_version) < TIMESTAMPED_SINCE:
+            raise too_old(cluster_version, TIMESTAMPED_SINCE)
         version: int = await self._request(
             "deploy",
             plan=self._starts.encode_plan(request.plan)[0],

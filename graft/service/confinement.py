@@ -35,7 +35,7 @@ QUALIFIED_FIELDS: Final = {
     "RunView": (*_RUN, "plan", "hooks", "added", "templates"),
     "ScheduleView": ("name", "flow", "past"),
     "Template": ("plan",),
-    "TriggerView": ("firings",),
+    "TriggerView": ("firings", "deliveries"),
 }
 """The fields of each response record that hold stored names. Classes are listed by name to avoid importing them."""
 

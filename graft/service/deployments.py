@@ -11,7 +11,7 @@ from graft.engine.driver.host import Host
 from graft.engine.effects import Applied
 from graft.engine.registries.deployments import STALE
 from graft.errors import UsageError, too_old
-from graft.plan.deployment import encode_schedule, encode_trigger
+from graft.plan.deployment import TIMESTAMPED_SINCE, encode_schedule, encode_trigger
 from graft.plan.quantities import render_size
 from graft.service.plan_registry import PlanRegistry
 
@@ -31,6 +31,8 @@ class DeploymentOperations:
         """Raise UsageError for an invalid request, or Rejected if the cluster version is too old."""
         if self._host.driver.version < DeployFlow.since_version:
             raise too_old(self._host.driver.version, DeployFlow.since_version)
+        if self._host.driver.version < TIMESTAMPED_SINCE and any(rule.is_timestamped for rule in request.triggers):
+            raise too_old(self._host.driver.version, TIMESTAMPED_SINCE)
         validate_schedules(request.plan, request.schedules)
         validate_triggers(request.triggers)
         if request.source and split_base(validate_base(request.source)) is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import secrets
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -81,7 +82,9 @@ from graft.service.upgrades import (
 from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
+    from graft.api.deployments import DeploymentView
     from graft.service.tokens import TokenOperations
+    from graft.service.triggers.deliveries import DeliveryLog
     from graft.service.triggers.firing import Firing
     from graft.service.triggers.webhooks import Delivery
 
@@ -325,7 +328,18 @@ class Runs(RunReader):
         """Authenticate a delivery to a webhook trigger, and start its run unless it is a duplicate."""
         from graft.service.triggers.webhooks import deliver
 
-        return await deliver(self._host, delivery)
+        return await deliver(self._host, self._deliveries, delivery)
+
+    @cached_property
+    def _deliveries(self) -> DeliveryLog:
+        from graft.service.triggers.deliveries import DeliveryLog
+
+        return DeliveryLog(self._host)
+
+    def deployment(self, name: str, version: int = 0) -> DeploymentView:
+        """Return a deployed flow, with the webhook deliveries that only this member knows. Raises UnknownFlow."""
+        deployment = super().deployment(name, version)
+        return self._deliveries.annotate(deployment) if deployment.has_webhooks else deployment
 
     async def cancel(self, run_id: str, path: str | None = None, reason: str = "", *, by: str = "") -> None:
         """Request cancellation of a run or a step. Raises RunConflict if it has finished or is an active undo."""

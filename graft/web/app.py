@@ -173,7 +173,8 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
     if has_key and not route.accepts_idempotency_key:
         raise UsageError(f"this route does not support an {idempotency.HEADER}")
     if "body" in hints:
-        data = await read_body(request, route.max_body_bytes or call.shared(WebhookLimit).body_bytes)
+        max_bytes = route.max_body_bytes or call.shared(WebhookLimit).body_bytes
+        data = await read_body(request, max_bytes, cut=route.max_body_bytes is None)
         arguments["body"] = decode_body(data, request.headers.get("content-type", ""), hints["body"])
     if "call" in hints:
         arguments["call"] = call

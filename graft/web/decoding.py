@@ -59,8 +59,8 @@ def _decode_parameter(parameter: Parameter, texts: list[str]) -> Any:
     return value
 
 
-async def read_body(request: Request, max_bytes: int) -> bytes:
-    """Read the body, and raise HttpError as soon as it exceeds `max_bytes`."""
+async def read_body(request: Request, max_bytes: int, *, cut: bool = False) -> bytes:
+    """Read the body, and raise HttpError as soon as it exceeds `max_bytes`. With `cut`, return that much instead."""
     body = bytearray()
     while True:
         message = await request.receive()
@@ -68,6 +68,8 @@ async def read_body(request: Request, max_bytes: int) -> bytes:
             raise UsageError("the client disconnected before the request was complete")
         body += message.get("body", b"")
         if len(body) > max_bytes:
+            if cut:
+                return bytes(body)
             raise HttpError(413, "too_large", f"the request body exceeds the limit of {max_bytes} bytes")
         if not message.get("more_body"):
             return bytes(body)

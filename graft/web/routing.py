@@ -111,7 +111,7 @@ class Route:
         status: The status of a successful response, unless the handler returns None.
         media_type: The content type, if the handler returns a `Response`.
         schema: The record that such a response contains, for the OpenAPI document.
-        max_body_bytes: None for the configured `WebhookLimit`.
+        max_body_bytes: None for the configured `WebhookLimit`. The handler must then reject a longer, cut-off body.
         replayable: False if the response must not be stored for an `Idempotency-Key`, because it contains a secret.
     """
 

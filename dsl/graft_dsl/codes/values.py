@@ -463,4 +463,22 @@ CODES: tuple[Code, ...] = (
         """,
         fix=("file = 'incoming/'", "file = 'incoming/*.csv'"),
     ),
+    code(
+        "GR522",
+        "webhook header of another scheme",
+        """
+        Stripe, Slack and Standard Webhooks sign a timestamp together with the body, so `token` and `hmac` reject their
+        deliveries. Set `webhook` to `stripe`, `slack` or `standard`. This is a warning.
+        """,
+        """
+        secrets.HOOK = { env = 'HOOK_SECRET' }
+        [nodes.hello]
+        run = 'true'
+        [[triggers]]
+        secret = 'HOOK'
+        webhook = 'hmac'
+        header = 'Stripe-Signature'
+        """,
+        fix=("'hmac'\n        header = 'Stripe-Signature'", "'stripe'"),
+    ),
 )

@@ -9,7 +9,7 @@ from typing import Any, Final
 from attrs import asdict
 
 from graft import formatting
-from graft.api.deployments import DeploymentSummary, DeploymentView, TriggerView
+from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
 from graft.api.params import ParamView, param_view
 from graft.api.timestamps import iso
 from graft.app.analysis.deployment_changes import VersionChange
@@ -25,7 +25,11 @@ HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
 
 
 def trigger_record(trigger: TriggerView) -> dict[str, Any]:
-    return asdict(trigger) | {"firings": [asdict(firing) | {"at": iso(firing.at)} for firing in trigger.firings]}
+    return asdict(trigger) | {"firings": _dated(trigger.firings), "deliveries": _dated(trigger.deliveries)}
+
+
+def _dated(firings: Sequence[FiringView]) -> list[dict[str, Any]]:
+    return [asdict(firing) | {"at": iso(firing.at)} for firing in firings]
 
 
 def trigger_lines(deployment: DeploymentView) -> list[str]:
@@ -45,8 +49,14 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
         yield f"  problem: {display_reason(trigger.problem)}"
     if trigger.pending:
         yield f"  pending events: {trigger.pending}"
-    for firing in trigger.firings[:MAX_LISTED_FIRINGS]:
-        yield f"  {formatting.timestamp(firing.at)}  {firing.event}  {firing.outcome}: {firing.run_id or firing.reason}"
+    if trigger.member:
+        yield f"  rejected by member {trigger.member} since it started: {trigger.rejected}"
+    events = sorted((*trigger.deliveries, *trigger.firings), key=lambda event: -event.at)
+    always = [*trigger.firings[:1], *[event for event in trigger.deliveries if event.outcome == "rejected"][:1]]
+    for event in (event for rank, event in enumerate(events) if rank < MAX_LISTED_FIRINGS or event in always):
+        outcome = event.outcome + (f" {event.repeats + 1} times" if event.repeats else "")
+        result = ": ".join(filter(None, (outcome, event.run_id or event.reason)))
+        yield "  " + "  ".join(filter(None, (formatting.timestamp(event.at), event.event, result)))
 
 
 def flow_row(flow: DeploymentSummary) -> list[Span]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import click
 from attrs import asdict
@@ -14,10 +15,11 @@ from graft.api.protocol import RunReader, Service
 from graft.app.analysis.deployment_changes import read_source, replacement_warnings, version_changes
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
+from graft.app.stored_runs import query_deliveries
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
-from graft.cli.read_session import read, read_or_stale
+from graft.cli.read_session import read, read_or_stale, run_async
 from graft.cli.render.deployments import (
     HEAD,
     deployment_lines,
@@ -77,6 +79,8 @@ def show(name: str, version: int | None, source: bool, as_json: bool, location: 
 
     async def body(reader: RunReader) -> DeploymentView:
         deployment = await reader.deployment(name, version or 0)
+        if deployment.has_webhooks and not location.is_remote:
+            deployment = run_async(partial(query_deliveries, location.data, location.namespace, deployment))
         await (_print_source if source else _print_flow)(reader, deployment, as_json)
         return deployment
 
