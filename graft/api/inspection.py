@@ -127,7 +127,10 @@ class ItemSlice:
 
 @frozen
 class ItemQuery(Inspection[ItemSlice]):
-    """A query for items from the position `start` on. `search` is a part of their index, key or label."""
+    """A query for items from the position `start` on. `search` is a part of their index, key or label.
+
+    With `slowest`, it instead selects the `limit` items with the longest durations.
+    """
 
     name = "items"
     result = ItemSlice
@@ -139,6 +142,7 @@ class ItemQuery(Inspection[ItemSlice]):
     search: str = ""
     start: int = 0
     limit: int = MAX_PAGE
+    slowest: bool = False
 
 
 @frozen

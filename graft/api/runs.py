@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
@@ -12,7 +13,7 @@ from graft.plan import ErrorRecord, Plan
 from graft.statuses import AWAITING, FINAL, INTERRUPTED
 
 Idle = tuple[tuple[int, int], ...]
-"""The (start, end) intervals during which a run was paused or interrupted. An ongoing interval ends with 0."""
+"""The (start, end) intervals during which a run was paused, interrupted or finished. An ongoing one ends with 0."""
 
 LOCAL: Final = {"local": True}
 """Metadata for a field that only `StoredRuns` sets, and that is never sent over the wire."""
@@ -25,6 +26,10 @@ WIDE_MAP: Final = 100
 
 BLOCKING_KINDS: Final = ("doubt", "parked")
 """The kinds of inbox items that are failures, and not part of the flow."""
+
+MAX_ERROR_LINE: Final = 200  # characters
+_ESCAPE_SEQUENCE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
+_ERROR_WORD: Final = re.compile(r"(error|exception|fatal|panic)\b", re.IGNORECASE)
 
 
 def active_ms(since: int, until: int, idle: Idle) -> int:
@@ -41,6 +46,21 @@ def work_ms(since: int, until: int, status: str, idle: Idle) -> int:
     if status == "succeeded":
         idle = tuple((start, end) for start, end in idle if end and end < until)
     return active_ms(since, until, idle)
+
+
+def error_line(error: ErrorRecord | None) -> str:
+    """Return the line of output that best explains a failed command, or "" for other errors.
+
+    That is the last line that names an error, since hints and source excerpts often follow it, or else the last line.
+    """
+    origin = None if error is None else next(next(error.leaves(), error).origins())
+    if origin is None or not origin.type.startswith(("exit.", "signal.")):
+        return ""
+    lines = [" ".join(line.split()) for line in reversed(_ESCAPE_SEQUENCE.sub("", origin.detail).splitlines())]
+    line = next(filter(_ERROR_WORD.search, lines), "") or next(filter(None, lines), "")
+    if origin.title.endswith(f": {line}"):
+        return ""
+    return line if len(line) <= MAX_ERROR_LINE else line[: MAX_ERROR_LINE - 1] + "…"
 
 
 def condition(status: str, paused: str, waiting: str | None) -> str:
@@ -135,12 +155,15 @@ class RunSummary:
         name: The name of the flow.
         generation: Starts at 1, and increases when the run is reopened by a retry or an upgrade.
         paused: The cause of the pause, or "" if the run is not paused.
-        idle: The (start, end) intervals during which it was paused or interrupted.
+        idle: The (start, end) intervals during which it was paused, interrupted, or finished until a retry.
         waiting: The user input that it needs, or None if it can continue by itself.
         schedule: The schedule that started it, if any. `scheduled_for` is the scheduled time.
         is_left: True if it is paused and its process has exited without recording an interruption.
         started_by: The user who started it, `schedule:NAME` or `trigger:NAME`. Empty for a hook, or if unknown.
         cost: The cost of all its finished attempts, from the `hourly_cost` of members and executors.
+        tolerated: The number of failed steps and map items that `tolerate`, `on_failure` or `catch` contained. It is 0
+            if the run itself failed.
+        error_line: If a command failed the run, the line of its output that best explains why.
     """
 
     run_id: str
@@ -158,6 +181,8 @@ class RunSummary:
     is_left: bool = field(default=False, metadata=LOCAL)
     started_by: str = ""
     cost: float = 0.0
+    tolerated: int = 0
+    error_line: str = ""
 
     @property
     def condition(self) -> str:
@@ -168,8 +193,20 @@ class RunSummary:
         """True if the run's process is gone and the run has not been resumed, even if it was paused before."""
         return self.is_left or self.paused == INTERRUPTED
 
+    @property
+    def nominal_time(self) -> int:
+        """The time that orders the runs of a flow: the scheduled time, or else the start."""
+        return self.scheduled_for or self.started_at
+
     def took_ms(self, now: int) -> int:
         return work_ms(self.started_at, self.ended_at or now, self.status, self.idle)
+
+    def step_ms(self, step: StepView, now: int | None = None) -> int | None:
+        """Return the duration of one of its steps, or None if that has not started. An unfinished one needs `now`."""
+        until = step.ended_at or now
+        if step.started_at is None or until is None:
+            return None
+        return work_ms(step.started_at, until, step.status, self.idle)
 
 
 @frozen

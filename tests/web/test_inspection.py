@@ -145,9 +145,8 @@ async def test_items_are_counted_paged_and_filtered(api, policy):
     assert (await api.read("/runs/r/step", path="each[249]"))["step"]["status"] == expected["each[249]"]
 
 
-async def test_a_large_map_is_one_bar_and_its_result_is_a_download(api):
+async def test_the_result_of_a_large_map_is_a_download(api):
     await api.run(WIDE + "tolerate = 3")
-    assert [bar["step"]["path"] for bar in (await api.read("/runs/r/timeline"))["bars"]] == ["each"]
     step = await api.read("/runs/r/step", path="each")
     assert (step["has_output"], step["output"], bool(step["output_note"])) == (True, None, True)
     assert len(await api.read("/runs/r/step/output", path="each")) == 250

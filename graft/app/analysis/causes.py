@@ -15,6 +15,7 @@ from graft import formatting
 from graft.api.runs import is_in_step
 from graft.app.analysis.failures import error_title
 from graft.app.analysis.run_tree import RunTree, is_item
+from graft.app.analysis.step_details import describe_retry
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
 from graft.plan.calls import MAX_CAUSES, sending_command
@@ -430,7 +431,7 @@ def _rerun_causes(
         if event.what == "backing_off":
             failed.append(event)
         elif has_finished and event.what != "caught":
-            yield Cause("generation", _describe_retry(event, run_events), at=event.at)
+            yield Cause("generation", describe_retry(event, run_events), at=event.at)
         elif event.what == "queued":
             yield from _queued_again(event, member)
         if event.what == "running":
@@ -458,14 +459,6 @@ def _queued_again(event: EventView, member: str) -> Iterator[Cause]:
         yield Cause("person", f"it was resolved {event.reason}", at=event.at)
     elif event.reason and event.reason != PLACEABLE and not event.reason.startswith(KEY_WAIT_PREFIX):
         yield Cause("answer", event.reason, at=event.at)
-
-
-def _describe_retry(event: EventView, run_events: Iterable[EventView]) -> str:
-    """Describe the retry of the run that restarted the step at `event`."""
-    reasons = [
-        change.reason for change in run_events if change.what == "running" and change.reason and change.at <= event.at
-    ]
-    return f"the run was {reasons[-1]}" if reasons else "the run was retried"
 
 
 def _last(events: Sequence[EventView], what: str) -> int | None:

@@ -12,7 +12,7 @@ from graft.api.timestamps import iso
 from graft.app.analysis.causes import Cause, find_causes, upstream_causes
 from graft.app.analysis.critical_path import PathLink, critical_path
 from graft.app.analysis.run_tree import RunTree
-from graft.app.analysis.time_spent import ACTIVITIES, TimeSpent
+from graft.app.analysis.time_spent import ACTIVITIES, Interval, TimeSpent
 from graft.plan.undo_blocks import undo_paths
 from graft.statuses import FINAL
 
@@ -23,12 +23,19 @@ if TYPE_CHECKING:
 
 @frozen
 class RunExplanation:
-    """The causes for each notable step, the critical path, and the time breakdown of each of its links."""
+    """The causes for each notable step, the critical path, and the time breakdown of each of its links.
+
+    Attributes:
+        idle: The intervals during which the run was paused, interrupted or finished.
+        took_ms: The duration of the run, which excludes those intervals and its time in a queue.
+    """
 
     tree: RunTree
     causes: Sequence[tuple[StepView, Sequence[Cause]]]
     path: Sequence[PathLink]
     spent: Sequence[dict[str, int]]
+    idle: Sequence[Interval]
+    took_ms: int
 
     @property
     def elapsed_ms(self) -> int:
@@ -47,6 +54,7 @@ class RunExplanation:
             "status": view.condition,
             "reason": view.reason,
             "waiting": view.waiting,
+            "took_ms": self.took_ms,
             "elapsed_ms": self.elapsed_ms,
             "spent": self.total(),
         }
@@ -59,9 +67,14 @@ class RunExplanation:
                 "path": link.path,
                 "since": iso(link.since),
                 "until": iso(link.until),
-                "took_ms": link.until - link.since,
+                "took_ms": unfinished_ms(spent),
                 "spent": {kind: spent.get(kind, 0) for kind in ACTIVITIES},
             }
+
+
+def unfinished_ms(spent: Mapping[str, int]) -> int:
+    """Return the sum of a breakdown, without the time between the end of the run and its retry."""
+    return sum(spent.values()) - spent.get("ended", 0)
 
 
 async def read_progress(source: RunReader, view: RunView) -> dict[str, str]:
@@ -96,7 +109,9 @@ def explain_run(
     notable = [
         (step, reasons) for step, reasons in step_causes if reasons or step.status not in ("succeeded", "pending")
     ]
-    return RunExplanation(tree, notable, path, [spent.breakdown(link) for link in path])
+    return RunExplanation(
+        tree, notable, path, [spent.breakdown(link) for link in path], spent.idle, view.took_ms(until)
+    )
 
 
 @frozen

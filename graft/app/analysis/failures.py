@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from graft.api.runs import error_line
 from graft.app.analysis.outline import node_at, plan_path, run_nodes
 from graft.engine.driver.state.reasons import plain_reason
 from graft.safe_text import plain_text
 from graft.statuses import BAD
 
 if TYPE_CHECKING:
-    from graft.api.runs import RunView
+    from graft.api.runs import RunView, StepView
     from graft.plan import ErrorRecord
 
 
@@ -21,6 +22,14 @@ def error_title(error: ErrorRecord) -> str:
     if not title or title == error.type:
         return error.type
     return title if title.startswith(error.type) else plain_reason(f"{error.type}: {title}")
+
+
+def failure_reason(step: StepView) -> str:
+    """Return a step's reason or else its error. For a failed command, add the line of output that explains it."""
+    if step.error is None:
+        return step.reason
+    line = plain_text(error_line(step.error)) if step.error.node == step.path else ""
+    return (step.reason or error_title(step.error)) + (f": {line}" if line else "")
 
 
 def fatal_errors(view: RunView) -> list[ErrorRecord]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing
-from itertools import takewhile
+from operator import attrgetter
 from statistics import median
 from typing import Final, Literal
 
 from attrs import Factory, define, frozen
 
-from graft.api.deployments import DeploymentSummary, ScheduleView
+from graft.api.deployments import MAX_BACKFILL_BATCH, DeploymentSummary, ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery
 from graft.api.runs import RunSummary
@@ -23,7 +23,7 @@ GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
 MIN_SAMPLES: Final = 3
 
-SCANNED_RUNS: Final = 1000  # the newest runs, in which flows without a deployment or a schedule are found
+SCANNED_RUNS: Final = 1000  # the newest runs, in which failing flows and those without a deployment are found
 RECENT_RUNS: Final = 12  # per flow
 
 
@@ -53,11 +53,37 @@ def _by_flow(runs: Iterable[RunSummary]) -> dict[str, list[RunSummary]]:
     return flows
 
 
-def failure_streaks(recent: Iterable[RunSummary]) -> Iterator[list[RunSummary]]:
-    """Yield the runs of each flow that failed since its last success. Runs are ordered newest first."""
-    for runs in _by_flow(run for run in recent if run.status in BAD or run.status == "succeeded").values():
-        if streak := list(takewhile(lambda run: run.status in BAD, runs)):
-            yield streak
+def open_failures(runs: Iterable[RunSummary]) -> list[RunSummary]:
+    """Return the failed runs of a flow that no success has cleared, latest first. `runs` is ordered newest first.
+
+    A success clears the failures that precede it both in start time and in nominal time. So a backfill does not hide
+    the failure of a later date, and its own failures are not hidden by the runs that came before it.
+    """
+    failures, cleared_until = [], 0
+    for run in sorted(runs, key=attrgetter("started_at"), reverse=True):
+        if run.status == "succeeded":
+            cleared_until = max(cleared_until, run.nominal_time)
+        elif run.status in BAD and run.nominal_time > cleared_until:
+            failures.append(run)
+    return _latest_first(failures)
+
+
+async def flow_failures(reader: RunReader, name: str) -> list[RunSummary]:
+    """Return the `open_failures` of a flow, looking past a backfill of the largest size."""
+    return open_failures(await _newest_runs(reader, name, RECENT_RUNS + MAX_BACKFILL_BATCH))
+
+
+async def failing_flows(
+    reader: RunReader, recent: Sequence[RunSummary], schedules: Iterable[ScheduleView]
+) -> list[list[RunSummary]]:
+    """Return the `open_failures` of each flow that has any, given the `SCANNED_RUNS` newest runs."""
+    flows = _by_flow(recent)
+    failures = {name: open_failures(runs) for name, runs in flows.items()}
+    for schedule in schedules if len(recent) >= SCANNED_RUNS else ():
+        fired_at = max((firing.at for firing in schedule.past if firing.run_id), default=0)
+        if (runs := flows.get(schedule.flow)) and all(run.nominal_time < fired_at for run in runs):
+            failures[schedule.flow] = await flow_failures(reader, schedule.flow)  # a backfill has displaced that run
+    return [runs for runs in failures.values() if runs]
 
 
 def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int) -> Iterator[LateItem]:
@@ -87,7 +113,7 @@ def late_schedules(schedules: Iterable[ScheduleView], now: int) -> Iterator[Late
 
 @define
 class KnownFlow:
-    """A flow with its most recent runs, newest first."""
+    """A flow with its `latest_runs`."""
 
     name: str
     deployment: DeploymentSummary | None = None
@@ -106,15 +132,17 @@ async def known_flows(reader: RunReader, after: str, limit: int) -> list[KnownFl
         flows.setdefault(run.name, KnownFlow(run.name)).runs.append(run)
     page = [flows[name] for name in sorted(flows) if name > after][:limit]
     for flow in page:
-        is_complete = len(runs) < SCANNED_RUNS or len(flow.runs) >= RECENT_RUNS
-        flow.runs = flow.runs[:RECENT_RUNS] if is_complete else await _recent_runs(reader, flow.name)
+        is_complete = len(runs) < SCANNED_RUNS or _includes_latest(flow.runs, RECENT_RUNS)
+        flow.runs = (
+            _latest_first(flow.runs)[:RECENT_RUNS] if is_complete else await latest_runs(reader, flow.name, RECENT_RUNS)
+        )
     return page
 
 
 async def known_flow(reader: RunReader, name: str) -> KnownFlow:
     """Return a flow, or raise UnknownFlow."""
     flow = (await _registered_flows(reader)).get(name, KnownFlow(name))
-    flow.runs = await _recent_runs(reader, name)
+    flow.runs = await latest_runs(reader, name, RECENT_RUNS)
     if not (flow.deployment or flow.schedules or flow.runs):
         raise UnknownFlow(f"there is no flow {name[:80]}")
     return flow
@@ -136,6 +164,24 @@ async def _deployments(reader: RunReader) -> Sequence[DeploymentSummary]:
         return ()
 
 
-async def _recent_runs(reader: RunReader, name: str) -> list[RunSummary]:
-    async with aclosing(reader.find(RunQuery(name=name), RECENT_RUNS)) as runs:
+async def latest_runs(reader: RunReader, name: str, limit: int) -> list[RunSummary]:
+    """Return the runs of a flow with the latest nominal times, latest first."""
+    for count in (limit + 1, limit + MAX_BACKFILL_BATCH):
+        runs = await _newest_runs(reader, name, count)
+        if len(runs) < count or _includes_latest(runs, limit):
+            break
+    return _latest_first(runs)[:limit]
+
+
+def _includes_latest(newest: Sequence[RunSummary], limit: int) -> bool:
+    """Return whether no older run can be among the latest `limit`. A nominal time is never after its run's start."""
+    return sum(run.nominal_time >= newest[-1].started_at for run in newest) >= limit
+
+
+def _latest_first(runs: Iterable[RunSummary]) -> list[RunSummary]:
+    return sorted(runs, key=attrgetter("nominal_time"), reverse=True)
+
+
+async def _newest_runs(reader: RunReader, name: str, limit: int) -> list[RunSummary]:
+    async with aclosing(reader.find(RunQuery(name=name), limit)) as runs:
         return [run async for run in runs]

@@ -6,7 +6,7 @@ This module does not import Trio, which read-only commands avoid.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
@@ -16,6 +16,7 @@ from graft.api.json_records import walk_steps
 from graft.api.logs import TRACEBACK_NOTE
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
+from graft.statuses import FINAL
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
@@ -78,7 +79,11 @@ ATTEMPT_END_EVENTS = (
 
 @frozen
 class AttemptView:
-    """One attempt. Times are in Unix milliseconds, and `outcome` is empty while it is running."""
+    """One attempt. Times are in Unix milliseconds, and `outcome` is empty while it is running.
+
+    Attributes:
+        restart: Why the numbering starts again with this attempt, such as `the run was retried by ann`, or "".
+    """
 
     number: int
     started_at: int
@@ -86,6 +91,7 @@ class AttemptView:
     outcome: str = ""
     member: str = ""
     reason: str = ""
+    restart: str = ""
 
 
 @frozen
@@ -114,13 +120,30 @@ async def fetch_step_details(
     return StepDetails(view, step, result, reconstruct_attempts(events, step), lines, progress)
 
 
-def reconstruct_attempts(events: Sequence[EventView], step: StepView) -> list[AttemptView]:
+def describe_retry(event: EventView, run_events: Iterable[EventView]) -> str:
+    """Describe the retry of the run that restarted the step at `event`."""
+    reasons = [
+        change.reason for change in run_events if change.what == "running" and change.reason and change.at <= event.at
+    ]
+    return f"the run was {reasons[-1]}" if reasons else "the run was retried"
+
+
+def reconstruct_attempts(
+    events: Sequence[EventView], step: StepView, run_events: Sequence[EventView] = ()
+) -> list[AttemptView]:
     """Reconstruct a step's attempts from its events, including those of earlier generations."""
     attempts: list[AttemptView] = []
+    restart, has_finished = "", False
     for event in events:
+        if has_finished and event.what != "caught":
+            restart, has_finished = describe_retry(event, run_events), False
+        elif event.what == "queued" and event.reason.startswith("retried by "):
+            restart = f"the step was {event.reason}"
+        has_finished |= event.what in FINAL
         if event.what == "running" and event.attempt:
             member = event.reason.removeprefix("on ") if event.reason.startswith("on ") else ""
-            attempts.append(AttemptView(event.attempt, event.at, member=member))
+            attempts.append(AttemptView(event.attempt, event.at, member=member, restart=restart if attempts else ""))
+            restart = ""
         elif attempts and not attempts[-1].outcome and event.what in ATTEMPT_END_EVENTS:
             attempts[-1] = evolve(attempts[-1], ended_at=event.at, outcome=event.what, reason=event.reason)
     if attempts and not attempts[-1].member and step.member:

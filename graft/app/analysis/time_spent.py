@@ -69,7 +69,7 @@ class TimeSpent:
                 self._timestamps[event.path].append(latest)
             elif event.what == "paused" and not event.path:
                 pauses.append(event)
-        self._idle = list(self._pauses(pauses))
+        self.idle = list(self._pauses(pauses))
 
     def _pauses(self, events: list[EventView]) -> Iterator[Interval]:
         """Yield the intervals during which the run was suspended."""
@@ -77,10 +77,7 @@ class TimeSpent:
         for since, end in self._tree.view.idle:
             until = end or max(last, since, 1 << 62)
             reason = next((event.reason for event in events if since <= event.at <= until), "")
-            if reason:
-                kind = "held" if reason == INTERRUPTED else "paused"
-            else:
-                kind = "ended" if self._had_finished(since) else "held"
+            kind = "ended" if self._had_finished(since) else "held" if reason in ("", INTERRUPTED) else "paused"
             yield max(last, since), max(last, until), kind
             last = max(last, until)
 
@@ -93,8 +90,7 @@ class TimeSpent:
         spent: dict[str, int] = {}
         function = self._functions.get(link.path) if link.is_between else None  # it runs between calls, or is parked
         path = function or link.path
-        for since, until, own_kind in self._intervals(path, link.since, link.until, is_between=link.is_between):
-            kind = "between" if function and own_kind == "ended" else own_kind
+        for since, until, kind in self._intervals(path, link.since, link.until, is_between=link.is_between):
             for start, end, activity in self._without_pauses(since, until, kind):
                 spent[activity] = spent.get(activity, 0) + end - start
         return spent
@@ -141,11 +137,11 @@ class TimeSpent:
                 return "member" if event.reason.startswith(UNPLACEABLE) else "person"
             case "uncertain":
                 return "doubt"
-        return "ended" if event.what in FINAL else "between"
+        return "between"
 
     def _without_pauses(self, since: int, until: int, kind: str) -> Iterator[Interval]:
         """Split an interval at the run's pauses. A running step keeps running through a user's pause."""
-        for begin, end, reason in self._idle:
+        for begin, end, reason in self.idle:
             if kind == "ran" and reason == "paused":
                 continue
             begin, end = max(begin, since), min(end, until)

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from graft import formatting
 from graft.app.analysis.causes import Cause
-from graft.app.analysis.explanation import RunExplanation, StepExplanation
-from graft.app.analysis.failures import error_title
+from graft.app.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms
+from graft.app.analysis.failures import error_title, failure_reason
 from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 MAX_STEPS: Final = 50
 MAX_LINKS: Final = 12
 MAX_WIDTH: Final = 60  # of the path column
-QUIET: Final = frozenset({"ran", "between"})  # activities that do not count as waiting
+QUIET: Final = frozenset({"ran", "between", "ended"})  # activities that do not count as waiting
 NOTABLE_CAUSES: Final = frozenset({"retry", "lost", "answer", "undone", "flow"})  # reported even for successful steps
 
 
@@ -40,8 +40,7 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
 
 
 def _state(view: RunView, step: StepView, link: str = " ") -> list[Span]:
-    reason = step.reason or (error_title(step.error) if step.error is not None else "")
-    condition = view.condition_of(step)
+    reason, condition = failure_reason(step), view.condition_of(step)
     return [
         (step.path, "bold"),
         (link, ""),
@@ -56,7 +55,7 @@ def _state(view: RunView, step: StepView, link: str = " ") -> list[Span]:
 
 
 def _need(needed: StepView, verb: str) -> list[Span]:
-    reason = needed.reason or (error_title(needed.error) if needed.error is not None else "")
+    reason = failure_reason(needed)
     return [
         (f"  {verb} ", "dim"),
         (needed.path.rpartition("/")[2], ""),
@@ -75,7 +74,7 @@ def _cause(cause: Cause) -> list[Span]:
 def run_explanation_lines(report: RunExplanation) -> Iterator[list[Span]]:
     yield from _run_lines(report.tree.view)
     yield from _step_lines(report)
-    if report.elapsed_ms:
+    if unfinished_ms(report.total()):
         yield from _path_lines(report)
         yield from _time_lines(report)
 
@@ -116,13 +115,15 @@ def _path_lines(report: RunExplanation) -> Iterator[list[Span]]:
     links = [(link, spent) for link, spent in pairs if link.path and not link.is_between]
     verb = "It took" if report.tree.view.status in FINAL else "So far it has taken"
     steps = " Critical path:" if links else ""
+    stopped_ms = unfinished_ms(report.total()) - report.took_ms
+    stopped = f", plus {formatting.duration(stopped_ms)} queued, paused or interrupted" if stopped_ms > 0 else ""
     yield []
-    yield [(f"{verb} {formatting.duration(report.elapsed_ms)}.{steps}", "bold")]
-    shown = heapq.nlargest(MAX_LINKS, links, key=lambda pair: pair[0].until - pair[0].since)
+    yield [(f"{verb} {formatting.duration(report.took_ms)}{stopped}.{steps}", "bold")]
+    shown = heapq.nlargest(MAX_LINKS, links, key=lambda pair: unfinished_ms(pair[1]))
     widest = min(MAX_WIDTH, max((len(link.path) for link, _ in shown), default=0))
     for link, spent in sorted(shown, key=lambda pair: pair[0].since):
         waits = [f"{formatting.duration(ms)} {ACTIVITIES[kind]}" for kind, ms in spent.items() if kind not in QUIET]
-        took = f"  {link.path.ljust(widest)}  {formatting.duration(link.until - link.since):>7}"
+        took = f"  {link.path.ljust(widest)}  {formatting.duration(unfinished_ms(spent)):>7}"
         yield [(took, ""), (f"  {', '.join(waits)}" if waits else "", "dim")]
     if len(links) > len(shown):
         yield [(f"  … {len(links) - len(shown)} shorter steps; use --json to see all", "dim")]
@@ -131,9 +132,10 @@ def _path_lines(report: RunExplanation) -> Iterator[list[Span]]:
 def _time_lines(report: RunExplanation) -> Iterator[list[Span]]:
     yield []
     yield [("Where the time went:", "bold")]
-    for kind, ms in sorted(report.total().items(), key=lambda pair: -pair[1]):
-        if ms:
-            share = f"{100 * ms / report.elapsed_ms:.0f}%"
+    total = report.total()
+    for kind, ms in sorted(total.items(), key=lambda pair: -pair[1]):
+        if ms and kind != "ended":
+            share = f"{100 * ms / unfinished_ms(total):.0f}%"
             yield [(f"  {formatting.duration(ms):>7}  {share:>4}  ", ""), (ACTIVITIES[kind], "")]
 
 

@@ -108,6 +108,7 @@ if TYPE_CHECKING:
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
     *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
+    *("tolerated", "error_line"),
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show
@@ -187,6 +188,8 @@ def extra_fields(view: RunView) -> Iterator[str]:
         yield f"bundle {bundle[0][:HASH_DIGITS]}"
     if view.upgrades:
         yield f"plan {short_hash(view.plan)}"
+    if view.tolerated:
+        yield f"{view.tolerated} tolerated failure{'s' * (view.tolerated != 1)}"
     for field in attrs.fields(type(view)):
         value = getattr(view, field.name)
         if field.name in TIMESTAMPS and value:

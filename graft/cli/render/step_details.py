@@ -19,7 +19,7 @@ from graft.plan.tags import displayed
 from graft.statuses import STATUSES
 
 if TYPE_CHECKING:
-    from graft.api.runs import StepResult, StepView
+    from graft.api.runs import RunView, StepResult, StepView
 
 VALUE_LINES = 40
 ITEMS = 50
@@ -56,7 +56,7 @@ def _value(result: StepResult | None) -> Any:
 
 def step_lines(detail: StepDetails, *, flags: str, unicode: bool) -> Iterator[list[Span]]:
     """Render a step. `flags` are the location flags to append to suggested commands."""
-    yield from _head(detail.step, detail.view.condition_of(detail.step), unicode=unicode)
+    yield from _head(detail.view, detail.step, unicode=unicode)
     if detail.progress is not None:
         progress = detail.progress
         yield [(f"  {progress.text or 'heartbeat'}", "cyan"), (f"  {formatting.timestamp(progress.at)}", "dim")]
@@ -69,7 +69,10 @@ def step_lines(detail: StepDetails, *, flags: str, unicode: bool) -> Iterator[li
             yield [(f"  {name}  ", ""), (f"unknown: {reason}", "yellow")]
     if detail.attempts:
         yield from _section("attempts")
-        yield from map(_attempt, detail.attempts)
+        for attempt in detail.attempts:
+            if attempt.restart:
+                yield [(f"  {display_reason(attempt.restart)}", "dim")]
+            yield _attempt(attempt)
     if detail.step.children or detail.step.left_out:
         yield from _section("steps")
         yield from _inside(detail.step.children, detail.step.left_out, unicode=unicode)
@@ -88,7 +91,8 @@ def step_lines(detail: StepDetails, *, flags: str, unicode: bool) -> Iterator[li
         ]
 
 
-def _head(step: StepView, condition: str, *, unicode: bool) -> Iterator[list[Span]]:
+def _head(view: RunView, step: StepView, *, unicode: bool) -> Iterator[list[Span]]:
+    condition = view.condition_of(step)
     appearance = styles.display_status(condition)
     spans: list[Span] = [
         (styles.symbol(appearance, unicode=unicode) + " ", styles.style(appearance)),
@@ -96,8 +100,8 @@ def _head(step: StepView, condition: str, *, unicode: bool) -> Iterator[list[Spa
         (f" {step.item}" if step.item else "", "bold"),
         (f" {formatting.status_label(condition)}", styles.style(appearance)),
     ]
-    if step.started_at is not None and step.ended_at is not None:
-        spans.append((f" in {formatting.duration(step.ended_at - step.started_at)}", ""))
+    if (took_ms := view.step_ms(step)) is not None:
+        spans.append((f" in {formatting.duration(took_ms)}", ""))
     if where := styles.member_suffix(step.member):
         spans.append((f" {where}", ""))
     yield [*spans, (f"  {step.kind}", "dim")]

@@ -16,7 +16,6 @@ import attrs
 from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import walk_steps
-from graft.api.runs import work_ms
 from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
@@ -69,14 +68,13 @@ def print_summary(
     *,
     flags: str = "",
     persistent: bool = True,
-    opened_at: int | None = None,
     verbosity: Verbosity,
 ) -> None:
     """Print the summary. Suggested commands end with `flags`, and are omitted unless the run is `persistent`."""
     paint = Paint.of(sys.stderr)
     columns = width(sys.stderr) - 6 if is_terminal(sys.stderr) else None
     bar = "    │ " if supports_unicode(sys.stderr) else "    | "
-    note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr), opened_at=opened_at), paint))
+    note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr)), paint))
     if (view.status == "cancelled" and view.reason) or view.reason.endswith(NOT_UNDONE):
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
     if view.signal_warning:
@@ -123,8 +121,8 @@ def _print_tail(error: ErrorRecord, tail: list[str], bar: str, columns: int | No
             note(styles.paint_line([(bar, "dim"), (part, "")], paint))
 
 
-def headline(view: RunSummary, *, unicode: bool, opened_at: int | None = None) -> list[Span]:
-    """Render a run's status line. `opened_at` is the start of its latest generation, in Unix milliseconds."""
+def headline(view: RunSummary, *, unicode: bool) -> list[Span]:
+    """Render a run's status line."""
     appearance = styles.display_status(view.condition)
     spans: list[Span] = [
         (styles.symbol(appearance, unicode=unicode) + " ", styles.style(appearance)),
@@ -132,17 +130,11 @@ def headline(view: RunSummary, *, unicode: bool, opened_at: int | None = None) -
         (f" {formatting.status_label(view.condition)}", styles.style(appearance)),
     ]
     if view.ended_at is not None:
-        spans.append((_format_elapsed(view, view.ended_at, opened_at), ""))
+        spans.append((f" in {formatting.duration(view.took_ms(view.ended_at))}", ""))
     elif view.paused and view.idle:
         spans.append((f" after {formatting.duration(view.took_ms(view.idle[-1][0]))}", ""))
     spans.append((f"  {view.run_id}", "dim"))
     return spans
-
-
-def _format_elapsed(view: RunSummary, ended_at: int, opened_at: int | None) -> str:
-    if opened_at is None and view.generation > 1:  # includes the time between generations
-        return f" {formatting.duration(ended_at - view.started_at)} after its first start"
-    return f" in {formatting.duration(work_ms(opened_at or view.started_at, ended_at, view.status, view.idle))}"
 
 
 def _shown_errors(view: RunView, verbosity: Verbosity) -> list[tuple[ErrorRecord, bool]]:

@@ -21,6 +21,7 @@ from graft.api.runs import (
     RunView,
     StepView,
     Template,
+    error_line,
 )
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import plain_reason
@@ -42,7 +43,7 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
-from graft.statuses import FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.statuses import BAD, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
 from graft.usercode.environments.flow_base import base_directory
 
 _TIE_BREAKS: Final = {
@@ -159,6 +160,8 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         scheduled_for=run.scheduled_time or None,
         started_by=run.started_by or _automatic_starter(run),
         cost=run.cost,
+        tolerated=0 if run.status in BAD else run.tolerated,
+        error_line=error_line(run.error),
     )
 
 

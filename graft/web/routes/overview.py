@@ -11,18 +11,20 @@ from graft.api.deployments import ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery
 from graft.api.runs import InboxItem
-from graft.app.analysis.health import LateItem, failure_streaks, late_schedules, slow_runs
+from graft.app.analysis.health import SCANNED_RUNS, LateItem, failing_flows, late_schedules, slow_runs
 from graft.platform.wall_clock import now_ms
 from graft.web.records import RunRow, run_row
 from graft.web.routing import Route
 
-RECENT_RUNS: Final = 1000
 MAX_ROWS: Final = 20
 
 
 @frozen
 class FailingFlow:
-    """A flow whose latest outcome is a failure. `failures` counts the consecutive ones, and `run` is the latest."""
+    """A flow with failed runs that no success has cleared. `failures` counts them, and `run` is the latest.
+
+    A success clears the failures that started before it, except those of later scheduled times.
+    """
 
     name: str
     failures: int
@@ -55,11 +57,12 @@ class Overview:
 
 async def get_overview(reader: RunReader) -> Overview:
     """Summarize what is failing, running, late or waiting for a user."""
-    recent = (await reader.find_page(RunQuery(), RECENT_RUNS)).runs
+    recent = (await reader.find_page(RunQuery(), SCANNED_RUNS)).runs
     live = [run async for run in reader.find(RunQuery(live=True))]
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
-    failing = [FailingFlow(streak[0].name, len(streak), run_row(streak[0])) for streak in failure_streaks(recent)]
+    failures = await failing_flows(reader, recent, schedules)
+    failing = [FailingFlow(runs[0].name, len(runs), run_row(runs[0])) for runs in failures]
     waiting_runs = {item.run_id for item in waiting}
     running = [run for run in live if run.waiting is None or run.run_id not in waiting_runs]
     running.sort(key=lambda run: run.status == "queued")

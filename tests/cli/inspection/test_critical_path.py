@@ -128,7 +128,7 @@ def test_idle_time_before_retry_is_counted_separately() -> None:
     view = run_of(plan, at("a", 80, 90), idle=((START + 12, START + 80),), generation=2)
     first = [event(0, "", "running"), event(0, "a", "running"), event(10, "a", "failed"), event(12, "", "failed")]
     second = [event(80, "", "running", "retried by ann"), event(80, "a", "running")]
-    assert spent(view, 90, *first, *second) == {"ran": 20, "ended": 70}
+    assert spent(view, 90, *first, *second) == {"ran": 20, "between": 2, "ended": 68}
 
 
 # Properties

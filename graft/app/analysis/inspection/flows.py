@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from math import ceil
 from typing import Final
 
 from graft.api.inspection import OutlineQuery
 from graft.api.protocol import RunReader
-from graft.api.run_query import RunQuery
-from graft.api.runs import RunSummary, work_ms
+from graft.api.runs import RunSummary
+from graft.app.analysis.health import latest_runs
 from graft.app.analysis.inspection.records import FlowGrid, FlowTrends, GridCell, GridRow, RunDuration
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.errors import UnknownRun
@@ -20,13 +20,10 @@ from graft.statuses import BAD
 MAX_ROWS: Final = 300
 
 
-async def _latest_runs(reader: RunReader, name: str, limit: int) -> list[RunSummary]:
-    async with aclosing(reader.find(RunQuery(name=name), limit)) as runs:
-        return [run async for run in runs]
-
-
 def _duration(run: RunSummary, now: int) -> RunDuration:
-    return RunDuration(run.run_id, run.condition, run.started_at, run.took_ms(now))
+    return RunDuration(
+        run.run_id, run.condition, run.started_at, run.took_ms(now), run.schedule, run.scheduled_for, run.tolerated
+    )
 
 
 def _percentile(results: Iterable[RunDuration | GridCell | None], percent: int) -> int | None:
@@ -36,7 +33,7 @@ def _percentile(results: Iterable[RunDuration | GridCell | None], percent: int) 
 
 
 async def read_trends(reader: RunReader, name: str, limit: int, now: int) -> FlowTrends:
-    runs = tuple(_duration(run, now) for run in await _latest_runs(reader, name, limit))
+    runs = tuple(_duration(run, now) for run in await latest_runs(reader, name, limit))
     outcomes = [run.status == "succeeded" for run in runs if run.status in ("succeeded", *BAD)]
     rate = sum(outcomes) / len(outcomes) if outcomes else None
     return FlowTrends(runs, _percentile(runs, 50), _percentile(runs, 95), rate)
@@ -44,7 +41,7 @@ async def read_trends(reader: RunReader, name: str, limit: int, now: int) -> Flo
 
 async def read_grid(reader: RunReader, name: str, limit: int, now: int) -> FlowGrid:
     runs, columns = list[RunDuration](), list[dict[str, GridCell]]()
-    for run in await _latest_runs(reader, name, limit):
+    for run in await latest_runs(reader, name, limit):
         with suppress(UnknownRun):  # removed in the meantime
             tree = OutlineTree(await reader.inspect(OutlineQuery(run.run_id)))
             runs.append(_duration(tree.view, now))
@@ -59,7 +56,7 @@ async def read_grid(reader: RunReader, name: str, limit: int, now: int) -> FlowG
 def _cells(tree: OutlineTree, now: int) -> Iterator[tuple[str, GridCell]]:
     for step, _ in tree.walk():
         if undone_path(step.path) is None:
-            took = step.started_at and work_ms(step.started_at, step.ended_at or now, step.status, tree.view.idle)
+            took = tree.view.step_ms(step, now)
             yield step.path, GridCell(tree.view.condition_of(step), took, step.attempt, tree.counts.get(step.path, {}))
 
 

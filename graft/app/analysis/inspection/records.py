@@ -33,7 +33,10 @@ class RunDetail:
         waiting: The user input that the run needs, if it cannot continue by itself.
         started_by: A user, `schedule:NAME` or `trigger:NAME`. Empty if unknown.
         params: The params, with secrets masked and large values summarized.
-        counts: The number of steps by status. A map item counts as one step.
+        took_ms: The duration so far, without the time that it was paused, interrupted or finished.
+        error_line: If a command failed the run, the line of its output that best explains why.
+        counts: The number of steps by status, without the groups, maps and loops around them. An item counts as one.
+        tolerated: The number of failed steps and items that did not fail the run, or 0 if it failed.
         signals: The names of the signals that the flow accepts.
         operations: The operations that apply to the run in this status.
         parent: For a hook, the run that triggered it.
@@ -60,7 +63,9 @@ class RunDetail:
     outputs: Any
     state: dict[str, Any]
     error: ErrorRecord | None
+    error_line: str
     counts: dict[str, int]
+    tolerated: int
     signals: tuple[str, ...]
     operations: tuple[OperationName, ...]
     parent: str | None
@@ -82,6 +87,8 @@ class StepNode:
         label: For a map item, a short form of its value.
         shape: A `scope` contains other steps. The items of a `map` or `loop` are listed separately.
         status: The display status, which can also be `interrupted`.
+        took_ms: The duration, without the time that the run was paused, interrupted or finished. Null while it grows.
+        counting_from: While the duration grows, the timestamp to subtract from the current time to get it.
         counts: The number of items or iterations by status, in which `failed` includes `timed_out`.
         due_at: When its timer fires.
         line: For a call of an async flow or a nursery, the source location as `file:number`.
@@ -100,6 +107,8 @@ class StepNode:
     member: str
     started_at: int | None
     ended_at: int | None
+    took_ms: int | None
+    counting_from: int | None
     due_at: int | None
     counts: dict[str, int]
     is_undone: bool
@@ -161,31 +170,52 @@ class RunHistory:
 
 @frozen
 class TimelineBar:
-    """A step that has started. `critical_ms` is the time that it and its children spent on the critical path."""
+    """A step that has started.
+
+    Attributes:
+        attempts: Including those from before a retry of the run, which precede the step's `started_at`.
+        critical_ms: The time that it and its children spent on the critical path.
+        omitted_items: For a large map or loop, the number of items that have no bar.
+    """
 
     step: StepNode
     depth: int
     attempts: tuple[AttemptView, ...]
     critical_ms: int
+    omitted_items: int
+
+
+@frozen
+class TimelineGap:
+    """An interval in which no step ran, because the run had stopped. `until` is null if it has not continued."""
+
+    since: int
+    until: int | None
+    status: Literal["finished", "paused", "interrupted"]
 
 
 @frozen
 class CriticalLink:
-    """An interval of the critical path, with its milliseconds by activity. An empty `path` denotes the run."""
+    """An interval of the critical path, with its milliseconds by activity. An empty `path` denotes the run.
+
+    `took_ms` excludes the activity `ended`, which is the time between the end of the run and its retry.
+    """
 
     path: str
     since: int
     until: int
+    took_ms: int
     spent: dict[str, int]
 
 
 @frozen
 class Timeline:
-    """The steps of a run over time, parents first. A large map or loop is a single bar."""
+    """The steps of a run over time, parents first. Of a large map or loop, only failed and slow items appear."""
 
     since: int
     until: int
     bars: tuple[TimelineBar, ...]
+    gaps: tuple[TimelineGap, ...]
     critical_path: tuple[CriticalLink, ...]
     is_truncated: bool
 
@@ -211,8 +241,14 @@ class StepCauses:
 
 @frozen
 class Explanation:
-    """The reasons for the status and the duration of a run."""
+    """The reasons for the status and the duration of a run.
 
+    Attributes:
+        took_ms: The duration of the run.
+        elapsed_ms: The sum of `spent`, which adds the time that it was queued, paused, interrupted or finished.
+    """
+
+    took_ms: int
     elapsed_ms: int
     spent: tuple[ActivityTime, ...]
     steps: tuple[StepCauses, ...]
@@ -313,17 +349,20 @@ class GridRow:
 
 @frozen
 class RunDuration:
-    """The outcome of a run, and its duration so far without pauses."""
+    """The outcome of a run, and its duration so far without pauses. The fields are as in `RunDetail`."""
 
     run_id: str
     status: str
     started_at: int
     took_ms: int
+    schedule: str
+    scheduled_for: int | None
+    tolerated: int
 
 
 @frozen
 class FlowGrid:
-    """The latest runs of a flow, newest first, by steps."""
+    """The latest runs of a flow by steps. Runs are ordered by scheduled time or else by start, latest first."""
 
     runs: tuple[RunDuration, ...]
     rows: tuple[GridRow, ...]
@@ -332,7 +371,7 @@ class FlowGrid:
 
 @frozen
 class FlowTrends:
-    """The latest runs of a flow, newest first.
+    """The latest runs of a flow, ordered as in `FlowGrid`.
 
     The percentiles cover successful runs. `success_rate`, from 0 to 1, ignores unfinished and cancelled runs.
     """

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Literal
 
 from attrs import evolve
 
 from graft.api.inspection import MAX_STEPS, OutlineQuery, RunOutline
+from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import StepView
 from graft.app.analysis.inspection.records import StepNode
@@ -16,7 +18,7 @@ from graft.app.analysis.run_tree import RunTree
 from graft.errors import UnknownRun
 from graft.plan import Node
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import BAD, FINAL, NEVER_STARTED
+from graft.statuses import BAD, FINAL, INTERRUPTED, NEVER_STARTED
 
 
 class OutlineTree(RunTree):
@@ -50,9 +52,30 @@ class OutlineTree(RunTree):
             return "map"
         return "scope" if step.children or (node is not None and node.action.opens() is not None) else "step"
 
+    def step_counts(self) -> dict[str, int]:
+        """Count the steps that do work by status. A step with children or items is represented by those."""
+        counts = Counter(self.view.counts)
+        counts.subtract(step.status for step in walk_steps(self.outline.view.steps))  # leaves the unlisted ones
+        for step in self.steps.values():
+            if self.is_checked(step) or not (step.children or self.counts.get(step.path)):
+                counts[self.view.condition_of(step)] += 1
+        return dict(sorted((+counts).items()))
+
+    def _duration(self, step: StepView) -> tuple[int | None, int | None]:
+        """Return `StepNode.took_ms` and `StepNode.counting_from`."""
+        view = self.view
+        if step.started_at is None or view.condition_of(step) == INTERRUPTED:
+            return None, None
+        stopped_at, continued_at = view.idle[-1] if view.idle else (0, step.started_at)
+        if step.ended_at is not None or not continued_at:
+            return view.step_ms(step, stopped_at), None
+        active_since = max(continued_at, step.started_at)
+        return None, active_since - (view.step_ms(step, active_since) or 0)
+
     def describe(self, step: StepView, root: str = "") -> StepNode:
         """Describe a step for a response that starts at the scope `root`."""
         parent, undo = self.scope(step.path), self.undos.get(step.path)
+        took_ms, counting_from = self._duration(step)
         return StepNode(
             path=step.path,
             parent="" if parent == root else parent,
@@ -67,6 +90,8 @@ class OutlineTree(RunTree):
             member=step.member,
             started_at=step.started_at,
             ended_at=step.ended_at,
+            took_ms=took_ms,
+            counting_from=counting_from,
             due_at=step.due_at,
             counts=self.counts.get(step.path, {}),
             is_undone=undo is not None and self._is_complete(undo),

@@ -30,7 +30,7 @@ from graft.errors import UsageError
 from graft.plan.undo_blocks import undo_paths
 from graft.service.queries.artifacts import step_artifacts
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
-from graft.service.queries.inspection.items import count_items, find_items, item_step
+from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
 from graft.service.queries.inspection.retries import retry_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
 from graft.service.queries.run_views import MAX_HOOKS, TreeBuilder, summary
@@ -119,7 +119,10 @@ async def _item_slice(state: RunState, tree: TreeBuilder, query: ItemQuery, pace
     scope = state.scope(step.run, step.child)
     if scope.node == NONE:
         raise UsageError(f"step {query.path} is not a map or a loop")
-    ordinals, following = await find_items(state, scope, query, pacer)
+    if query.slowest:
+        ordinals, following = await slowest_items(state, scope, query.limit, pacer), None
+    else:
+        ordinals, following = await find_items(state, scope, query, pacer)
     tree.add(scope, filter(None, (item_step(state, scope, ordinal) for ordinal in ordinals)))
     items = tree.scope_steps(scope)
     has_undo = scope.node in state.graph(scope).undoable

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import repeat
 
 from graft.api.inspection import MAX_PAGE, ItemQuery
+from graft.api.runs import work_ms
 from graft.engine.errors import parse_step_reference
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.service.queries.inspection.states import Pacer, RunState
@@ -80,6 +82,20 @@ async def find_items(state: RunState, scope: Scope, query: ItemQuery, pacer: Pac
         if pacer.is_due():
             await pacer.checkpoint()
     return ordinals, None
+
+
+async def slowest_items(state: RunState, scope: Scope, limit: int, pacer: Pacer) -> list[int]:
+    """Return the ordinals of the items with the longest durations, including those that are still running."""
+    now, slowest = state.view.meta().clock, list[tuple[int, int]]()
+    for step in state.steps(scope):
+        if step.started_wall and step.ordinal != UNDO:
+            took_ms = work_ms(step.started_wall, step.ended_wall or now, step.status, state.run.pauses)
+            heapq.heappush(slowest, (took_ms, step.ordinal))
+            if len(slowest) > min(limit, MAX_PAGE):
+                heapq.heappop(slowest)
+        if pacer.is_due():
+            await pacer.checkpoint()
+    return [ordinal for _, ordinal in slowest]
 
 
 def _all_statuses(state: RunState, scope: Scope, start: int) -> Iterator[tuple[int, str]]:

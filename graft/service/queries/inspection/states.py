@@ -97,9 +97,9 @@ class PastState(RunState):
     """The records of a run as of the event `seq`, once `load` has returned."""
 
     def __init__(self, view: StateView, values: Values, run: Run) -> None:
-        super().__init__(
-            view, values, replace(run, error=None, out=0, pause_note="", paused="", generation=1, cost=0.0)
-        )
+        initial = replace(run, error=None, out=0, pause_note="", paused="", generation=1, cost=0.0, tolerated=0)
+        initial.pauses = tuple(pause for pause in run.pauses if pause[1])
+        super().__init__(view, values, initial)
         self.seq = 0
         self._current = run
         self._steps: dict[int, dict[int, _PastStep]] = {0: {}}

@@ -2,11 +2,11 @@ import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
-import { Async, Card, Stats, Time, toneOf } from "../components";
+import { Async, Card, Stats, Time } from "../components";
 import { formatDuration, formatTime, plural } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
-import { describeRun, Grid } from "./Grid";
+import { describeRun, Grid, toneOfRun } from "./Grid";
 
 function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
   const longest = Math.max(1, ...runs.map((run) => run.took_ms));
@@ -36,13 +36,13 @@ function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
             title={describeRun(run)}
             style={{ left: `${x}%`, top: `${y}%` }}
           >
-            <span className="dot" data-tone={toneOf(run.status)} />
+            <span className="dot" data-tone={toneOfRun(run)} />
           </Link>
         ))}
       </div>
       <figcaption className="row">
-        <span className="grow">{formatTime(runs[0]!.started_at)}</span>
-        <span className="wide-only">{formatTime(runs.at(-1)!.started_at)}</span>
+        <span className="grow">{formatTime(runs[0]!.scheduled_for ?? runs[0]!.started_at)}</span>
+        <span className="wide-only">{formatTime(runs.at(-1)!.scheduled_for ?? runs.at(-1)!.started_at)}</span>
       </figcaption>
     </figure>
   );

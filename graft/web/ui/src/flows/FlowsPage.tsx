@@ -13,12 +13,12 @@ import {
   StatusIcon,
   Table,
   Time,
-  toneOf,
 } from "../components";
 import { useQueryParam } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
-import { describeRun } from "./Grid";
+import { describeRun, toneOfRun } from "./Grid";
 import { useFlows } from "./queries";
+import { lacksScheduler } from "./Schedules";
 import { StartDialog } from "./StartDialog";
 import { VersionBadge } from "./Versions";
 
@@ -47,7 +47,7 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
             to={runUrl(run.run_id)}
             tabIndex={-1}
             title={describeRun(run)}
-            data-tone={toneOf(run.status)}
+            data-tone={toneOfRun(run)}
           />
         ))}
       </div>
@@ -71,6 +71,8 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
     cell: (flow) =>
       !flow.next_at && flow.schedules.some((schedule) => schedule.paused) ? (
         <Badge tone="warning">Paused</Badge>
+      ) : flow.schedules.some(lacksScheduler) ? (
+        <Badge tone="warning">No scheduler</Badge>
       ) : (
         <Time at={flow.next_at} />
       ),

@@ -5,9 +5,12 @@ import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Card, Empty, Notice, toneOf } from "../components";
-import { formatDuration, formatTime, humanize } from "../lib/format";
+import { formatDuration, formatTime, humanize, plural } from "../lib/format";
 import { useQueryParam } from "../lib/search";
 import { runUrl, stepUrl } from "../lib/urls";
+import { useFlow } from "./queries";
+
+type Run = Schemas["RunDuration"];
 
 const LIMITS = [30, 60, 100];
 const LEGEND = ["succeeded", "failed", "running", "waiting", "skipped or cancelled"];
@@ -18,8 +21,35 @@ const MOVES: Record<string, [number, number]> = {
   ArrowRight: [0, 1],
 };
 
-export const describeRun = (run: Schemas["RunDuration"]) =>
-  `${run.run_id}: ${humanize(run.status)}, ${formatDuration(run.took_ms)}, ${formatTime(run.started_at)}`;
+export function describeRun(run: Run): string {
+  const details = [
+    humanize(run.status),
+    run.tolerated && plural(run.tolerated, "tolerated failure"),
+    formatDuration(run.took_ms),
+    run.scheduled_for ? `scheduled for ${formatTime(run.scheduled_for)}` : formatTime(run.started_at),
+  ];
+  return `${run.run_id}: ${details.filter(Boolean).join(", ")}`;
+}
+
+/** Return the tone of a run. A success with tolerated failures is a warning. */
+export const toneOfRun = (run: Run) => (run.status === "succeeded" && run.tolerated ? "warning" : toneOf(run.status));
+
+/** Return a label for each scheduled run, in its schedule's time zone. It includes the time if dates repeat. */
+function scheduleLabels(runs: readonly Run[], schedules: readonly Schemas["ScheduleView"][]): string[] {
+  function label({ schedule, scheduled_for }: Run, time: Intl.DateTimeFormatOptions = {}) {
+    if (!scheduled_for) return "";
+    const options = { month: "short", day: "numeric", ...time } as const;
+    const timeZone = schedules.find(({ name, cron }) => cron && name === schedule)?.tz;
+    try {
+      return new Date(scheduled_for).toLocaleString(undefined, { ...options, timeZone });
+    } catch {
+      return new Date(scheduled_for).toLocaleString(undefined, options); // the browser does not know that zone
+    }
+  }
+  const dates = runs.map((run) => label(run));
+  const repeats = dates.some((date, index) => date && dates.indexOf(date) < index);
+  return repeats ? runs.map((run) => label(run, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" })) : dates;
+}
 
 /** Move the focus with the arrow keys, skipping empty cells. The whole grid is one tab stop. */
 function moveFocus(event: KeyboardEvent<HTMLTableElement>) {
@@ -48,12 +78,14 @@ function Cell({ runId, path, cell }: { runId: string; path: string; cell: Schema
       tabIndex={-1}
       to={stepUrl(runId, path)}
       data-tone={toneOf(cell.status)}
+      data-has-failures={!!cell.counts.failed}
       title={`${path} in ${runId}: ${details.filter(Boolean).join(", ")}`}
     />
   );
 }
 
-function GridTable({ grid }: { grid: Schemas["FlowGrid"] }) {
+function GridTable({ name, grid }: { name: string; grid: Schemas["FlowGrid"] }) {
+  const labels = scheduleLabels(grid.runs, useFlow(name).data?.schedules ?? []);
   const longest = Math.max(1, ...grid.runs.map((run) => run.took_ms));
   const columns = [...grid.runs.entries()].reverse();
   return (
@@ -73,10 +105,11 @@ function GridTable({ grid }: { grid: Schemas["FlowGrid"] }) {
                   to={runUrl(run.run_id)}
                   tabIndex={index ? -1 : 0}
                   title={describeRun(run)}
-                  data-tone={toneOf(run.status)}
+                  data-tone={toneOfRun(run)}
                 >
                   <span style={{ height: `${(100 * run.took_ms) / longest}%` }} />
                 </Link>
+                {labels[index] && <span className="grid-label muted numeric">{labels[index]}</span>}
               </th>
             ))}
           </tr>
@@ -140,7 +173,7 @@ export function Grid({ name }: { name: string }) {
       <Async query={query}>
         {(grid) =>
           grid.runs.length ? (
-            <GridTable grid={grid} />
+            <GridTable name={name} grid={grid} />
           ) : (
             <Empty icon={Grid3x3} title="No runs yet">
               Each run adds a column with the status of its steps.

@@ -1,7 +1,19 @@
 import { CalendarClock, History, Pause, Play } from "lucide-react";
 import { Link, useNavigate } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
-import { ActionDialog, Badge, Card, type Column, DialogButton, Empty, Facts, Field, Table, Time } from "../components";
+import {
+  ActionDialog,
+  Badge,
+  Card,
+  type Column,
+  DialogButton,
+  Empty,
+  Facts,
+  Field,
+  Notice,
+  Table,
+  Time,
+} from "../components";
 import { formatDuration, formatTime, humanize } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import { BackfillDialog } from "./BackfillDialog";
@@ -9,8 +21,21 @@ import type { Flow } from "./queries";
 
 type Schedule = Schemas["ScheduleView"];
 
-export const describeSchedule = ({ cron, tz, every_ms }: Schedule) =>
-  cron ? `${cron} (${tz})` : `every ${formatDuration(every_ms)}`;
+export const describeSchedule = ({ cron, description, tz, every_ms }: Schedule) =>
+  cron ? `${description || cron} (${tz})` : `Every ${formatDuration(every_ms)}`;
+
+export const lacksScheduler = (schedule: Schedule) => !schedule.paused && !schedule.has_scheduler;
+
+export function SchedulerWarning({ schedules }: { schedules: readonly Schedule[] }) {
+  return (
+    schedules.some(lacksScheduler) && (
+      <Notice tone="warning">
+        <strong>No scheduler is running, so scheduled runs will not start.</strong> Start one on this data directory
+        with <code>graft deploy FLOW --detach</code> or <code>graft serve</code>.
+      </Notice>
+    )
+  );
+}
 
 const HISTORY: Column<Schemas["MomentView"]>[] = [
   { title: "Scheduled time", className: "numeric", cell: ({ at }) => formatTime(at) },
@@ -82,7 +107,8 @@ function RunNowDialog({ name, onClose }: { name: string; onClose: () => void }) 
 }
 
 function ScheduleCard({ schedule }: { schedule: Schedule }) {
-  const { name, paused, next_at, past } = schedule;
+  const { name, cron, paused, next_at, past } = schedule;
+  const status = paused ? "Paused" : lacksScheduler(schedule) ? "No scheduler" : "Active";
   // The key closes an open dialog if another user pauses or unpauses first.
   const actions = (
     <>
@@ -102,10 +128,11 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
           items={{
             Status: (
               <>
-                <Badge tone={paused ? "warning" : "success"}>{paused ? "Paused" : "Active"}</Badge> {paused}
+                <Badge tone={status === "Active" ? "success" : "warning"}>{status}</Badge> {paused}
               </>
             ),
-            Schedule: <code>{describeSchedule(schedule)}</code>,
+            Schedule: describeSchedule(schedule),
+            Cron: cron && <code>{cron}</code>,
             "Next run": next_at && (
               <>
                 {formatTime(next_at)} (<Time at={next_at} />)
@@ -133,5 +160,12 @@ export function Schedules({ flow: { schedules } }: { flow: Flow }) {
         </Empty>
       </Card>
     );
-  return schedules.map((schedule) => <ScheduleCard key={schedule.name} schedule={schedule} />);
+  return (
+    <>
+      <SchedulerWarning schedules={schedules} />
+      {schedules.map((schedule) => (
+        <ScheduleCard key={schedule.name} schedule={schedule} />
+      ))}
+    </>
+  );
 }

@@ -5,7 +5,7 @@ import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, Empty, Page, Stats, StatusIcon, Time } from "../components";
-import { describeSchedule } from "../flows/Schedules";
+import { describeSchedule, lacksScheduler, SchedulerWarning } from "../flows/Schedules";
 import { subjectOf } from "../inbox/subject";
 import { formatCount, formatDuration } from "../lib/format";
 import { isFinal } from "../lib/statuses";
@@ -71,7 +71,8 @@ const runEntry = (run: Schemas["RunRow"]): Entry => ({
   to: runUrl(run.run_id),
   status: run.status,
   title: run.name,
-  detail: [run.run_id, runDetails(run)].filter(Boolean).join(" · "),
+  detail: [run.run_id, run.error_line || runDetails(run)].filter(Boolean).join(" · "),
+  badge: run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>,
   aside: isFinal(run.status) ? <Time at={run.ended_at} /> : formatDuration(run.took_ms),
 });
 
@@ -101,6 +102,7 @@ const scheduleEntry = (schedule: Schemas["ScheduleView"]): Entry => ({
   status: "scheduled",
   title: schedule.name,
   detail: describeSchedule(schedule),
+  badge: lacksScheduler(schedule) && <Badge tone="warning">No scheduler</Badge>,
   aside: <Time at={schedule.next_at} />,
 });
 
@@ -125,6 +127,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
     );
   return (
     <>
+      <SchedulerWarning schedules={overview.upcoming} />
       <Stats
         items={[
           { label: "Failing flows", value: overview.failing_count, tone: "danger" },
@@ -159,7 +162,11 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           title="Late"
           entries={overview.late.map(lateEntry)}
           total={overview.late_count}
-          empty="All runs and schedules are on time."
+          empty={
+            overview.upcoming.some(lacksScheduler)
+              ? "Nothing is late yet, but no scheduler is running."
+              : "All runs and schedules are on time."
+          }
         />
         <Panel
           title="Latest runs"

@@ -37,7 +37,7 @@ export function Attention({ run }: { run: Run }) {
   const notice = NOTICES[run.operations.includes("unpause") ? "paused" : run.status]; // `waiting` hides a pause
   return (
     <>
-      {run.error && <ErrorSummary error={run.error} />}
+      {run.error && <ErrorSummary error={run.error} line={run.error_line} />}
       {!run.error && run.status === "cancelled" && run.reason && <Notice>{run.reason}</Notice>}
       {notice && <Notice tone="warning">{notice}</Notice>}
       {items.length > 0 && (

@@ -16,7 +16,11 @@ function Share({ ms, totalMs }: { ms: number; totalMs: number }) {
   );
 }
 
-function Report({ explanation: { steps, spent, critical_path, elapsed_ms } }: { explanation: Schemas["Explanation"] }) {
+function Report({ explanation }: { explanation: Schemas["Explanation"] }) {
+  const { steps, took_ms: runMs } = explanation;
+  const links = explanation.critical_path.filter((link) => link.took_ms > 0);
+  const spent = explanation.spent.filter(({ code }) => code !== "ended");
+  const totalMs = links.reduce((total, link) => total + link.took_ms, 0);
   return (
     <div className="run-content stack scroll" tabIndex={0}>
       {steps.length > 0 && (
@@ -43,23 +47,26 @@ function Report({ explanation: { steps, spent, critical_path, elapsed_ms } }: { 
         <Section title="Critical path">
           <p className="muted">The chain of steps that determined the duration of the run.</p>
           <ol className="run-list">
-            {critical_path.map(({ path, since, until }, index) => (
+            {links.map(({ path, took_ms }, index) => (
               <li key={index} className="row">
                 <span className="grow">{path ? <StepLink path={path} /> : "Run"}</span>
-                <Share ms={until - since} totalMs={elapsed_ms} />
+                <Share ms={took_ms} totalMs={totalMs} />
               </li>
             ))}
           </ol>
         </Section>
         <Section title="Time by activity">
-          <p className="muted">How the critical path spent {formatDuration(elapsed_ms)}.</p>
+          <p className="muted">
+            How the critical path spent {formatDuration(runMs)}
+            {totalMs > runMs && `, plus ${formatDuration(totalMs - runMs)} queued, paused or interrupted`}.
+          </p>
           <ul className="run-list">
             {spent.map(({ code, text, took_ms }) => (
               <li key={code} className="row">
                 <span className="grow">
                   <Message text={humanize(text)} />
                 </span>
-                <Share ms={took_ms} totalMs={elapsed_ms} />
+                <Share ms={took_ms} totalMs={totalMs} />
               </li>
             ))}
           </ul>

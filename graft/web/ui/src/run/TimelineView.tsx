@@ -4,8 +4,9 @@ import { memo, useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { Async, Empty, Notice, StatusIcon, toneOf, useNow } from "../components";
-import { formatDuration, humanize } from "../lib/format";
+import { formatCount, formatDuration, humanize } from "../lib/format";
 import { useRunLocation } from "./location";
+import { FailedItems, StepDuration, sum } from "./parts";
 import { forRun, liveKey, type Run } from "./resources";
 import "./timeline.css";
 
@@ -33,22 +34,36 @@ function ticks(spanMs: number): number[] {
   return Array.from({ length: Math.ceil(spanMs / interval) }, (_, index) => index * interval);
 }
 
+/** Return the time from the start of the axis, on which gaps have no length. */
+const offsetOf = ({ since, gaps }: Timeline, at: number) =>
+  gaps.reduce((offset, gap) => offset - Math.max(0, Math.min(at, gap.until ?? at) - gap.since), at - since);
+
+const percentOf = (timeline: Timeline, offset: number) =>
+  100 * Math.min(1, Math.max(0, offset / Math.max(1, offsetOf(timeline, timeline.until))));
+
 /** Return the position of an interval on the time axis. */
-function extent({ since, until }: Timeline, start: number, end?: number | null) {
-  const percent = (at: number) => 100 * Math.min(1, Math.max(0, (at - since) / Math.max(1, until - since)));
-  return { left: `${percent(start)}%`, width: `${percent(end ?? until) - percent(start)}%` };
+function extent(timeline: Timeline, start: number, end?: number | null) {
+  const percent = (at: number) => percentOf(timeline, offsetOf(timeline, at));
+  return { left: `${percent(start)}%`, width: `${percent(end ?? timeline.until) - percent(start)}%` };
+}
+
+function describeGaps({ gaps, until }: Timeline): string {
+  const totals = new Map<string, number>();
+  for (const gap of gaps) totals.set(gap.status, (totals.get(gap.status) ?? 0) + (gap.until ?? until) - gap.since);
+  return humanize([...totals].map(([status, ms]) => `${status} for ${formatDuration(ms)}`).join(", "));
 }
 
 /** The whole row is the link, so that the shortest bar is as easy to select as the longest. */
 function Row({
-  bar: { step, depth, attempts, critical_ms },
+  bar: { step, depth, attempts, critical_ms, omitted_items },
   timeline,
 }: {
   bar: Schemas["TimelineBar"];
   timeline: Timeline;
 }) {
   const { href, step: selected } = useRunLocation();
-  const start = Math.min(step.started_at ?? timeline.until, attempts[0]?.started_at ?? Infinity);
+  const start = step.started_at ?? timeline.until;
+  const items = sum(step.counts);
   return (
     <li data-row>
       <Link
@@ -62,11 +77,12 @@ function Row({
           <span className="truncate">
             {step.name} <span className="muted">{step.label}</span>
           </span>
+          <FailedItems counts={step.counts} />
           {critical_ms > 0 && <span className="sr-only">on the critical path</span>}
         </span>
         <span className="timeline-track">
           <span
-            className={attempts.length ? "timeline-gap" : "timeline-bar"}
+            className={attempts.some(({ started_at }) => started_at >= start) ? "timeline-gap" : "timeline-bar"}
             data-shape={step.shape}
             data-tone={toneOf(step.status)}
             style={extent(timeline, start, step.ended_at)}
@@ -77,13 +93,21 @@ function Row({
               className="timeline-bar"
               data-shape={step.shape}
               data-tone={toneOf(outcome || step.status)}
-              title={`Attempt ${number}: ${humanize(outcome || step.status)}`}
+              data-replaced={started_at < start}
+              title={`Attempt ${number}${started_at < start ? " before the retry" : ""}: ${humanize(outcome || step.status)}`}
               style={extent(timeline, started_at, ended_at)}
             />
           ))}
         </span>
-        <span className="muted numeric small">{formatDuration((step.ended_at ?? timeline.until) - start)}</span>
+        <span className="timeline-duration muted small">
+          <StepDuration step={step} />
+        </span>
       </Link>
+      {0 < omitted_items && omitted_items < items && (
+        <p className="timeline-note muted small" style={{ marginLeft: (depth + 1) * 14 }}>
+          Failed and slowest: {formatCount(items - omitted_items)} of {formatCount(items)}
+        </p>
+      )}
     </li>
   );
 }
@@ -94,8 +118,13 @@ const Chart = memo(function Chart({ timeline }: { timeline: Timeline }) {
   return (
     <>
       <div className="run-toolbar row wrap small">
-        <span className="timeline-legend row grow muted">
+        <span className="timeline-legend row wrap grow muted">
           <i data-critical="true" /> On the critical path <i /> Other steps
+          {timeline.gaps.length > 0 && (
+            <span className="row">
+              <i className="timeline-break" /> {describeGaps(timeline)}
+            </span>
+          )}
         </span>
         <label className="row">
           <input type="checkbox" checked={criticalOnly} onChange={(event) => setCriticalOnly(event.target.checked)} />
@@ -107,20 +136,30 @@ const Chart = memo(function Chart({ timeline }: { timeline: Timeline }) {
         <div className="timeline-row timeline-axis muted small" aria-hidden>
           <span>Step</span>
           <span className="timeline-track">
-            {ticks(timeline.until - timeline.since).map((offset) => (
-              <span key={offset} style={{ left: extent(timeline, timeline.since + offset).left }}>
+            {ticks(offsetOf(timeline, timeline.until)).map((offset) => (
+              <span key={offset} style={{ left: `${percentOf(timeline, offset)}%` }}>
                 {offset ? formatDuration(offset) : 0}
               </span>
             ))}
           </span>
         </div>
-        <ol>
-          {timeline.bars
-            .filter((bar) => !criticalOnly || bar.critical_ms > 0)
-            .map((bar) => (
-              <Row key={bar.step.path} bar={bar} timeline={timeline} />
-            ))}
-        </ol>
+        <div className="timeline-body">
+          <div className="timeline-row timeline-breaks" aria-hidden>
+            <span />
+            <span className="timeline-track">
+              {timeline.gaps.map(({ since }) => (
+                <span key={since} className="timeline-break" style={{ left: extent(timeline, since).left }} />
+              ))}
+            </span>
+          </div>
+          <ol>
+            {timeline.bars
+              .filter((bar) => !criticalOnly || bar.critical_ms > 0)
+              .map((bar) => (
+                <Row key={bar.step.path} bar={criticalOnly ? { ...bar, omitted_items: 0 } : bar} timeline={timeline} />
+              ))}
+          </ol>
+        </div>
       </div>
     </>
   );

@@ -5,7 +5,7 @@ import { Fragment, type ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Code, Duration, Facts, Json, Message, Time, toneOf } from "../components";
-import { formatCount, formatTime } from "../lib/format";
+import { formatCount, formatDuration, formatTime } from "../lib/format";
 import { lineage, useRunLocation } from "./location";
 
 export const sum = (counts: Record<string, number>) => Object.values(counts).reduce((total, count) => total + count, 0);
@@ -15,6 +15,11 @@ export const describeCounts = (counts: Record<string, number>) =>
     .filter(([, count]) => count)
     .map(([status, count]) => `${formatCount(count)} ${status.replace("_", " ")}`)
     .join(", ");
+
+/** The number of failed items of a map or loop, if there are any. */
+export function FailedItems({ counts: { failed } }: { counts: Record<string, number> }) {
+  return !!failed && <span className="run-failed-items">{formatCount(failed)} failed</span>;
+}
 
 /** A bar that is divided by status. Even one failure among many items remains visible. */
 export function CountsBar({ counts }: { counts: Record<string, number> }) {
@@ -119,8 +124,7 @@ export function ClockTime({ at }: { at: number }) {
 /** The duration of a step. It is unknown for an unfinished step in an interrupted run, or at an earlier event. */
 export function StepDuration({ step }: { step: Schemas["StepNode"] }) {
   const { at } = useRunLocation();
-  const isKnown = step.ended_at || (at === undefined && step.status !== "interrupted");
-  return step.started_at && isKnown && step.status !== "skipped" ? (
-    <Duration start={step.started_at} end={step.ended_at} />
-  ) : null;
+  if (step.status === "skipped") return null;
+  if (step.took_ms !== null) return <span className="numeric">{formatDuration(step.took_ms)}</span>;
+  return step.counting_from !== null && at === undefined && <Duration start={step.counting_from} />;
 }

@@ -7,7 +7,7 @@ import { Button, toneOf } from "../../components";
 import { useKeys } from "../../lib/keyboard";
 import { lineage, useRunLocation } from "../location";
 import type { Step } from "../resources";
-import { type Layout, layOut, svgPath } from "./layout";
+import { type Layout, layOut, MIN_READABLE_ZOOM, scaleToFit, svgPath } from "./layout";
 import { StepBox, type StepBoxNode } from "./StepBox";
 import { useCamera } from "./useCamera";
 
@@ -24,17 +24,39 @@ const EDGE_TYPES = {
   ),
 };
 
+/** The window stands in for the canvas, so that opening the step panel does not turn the graph. */
+const canvasSize = () => ({ width: innerWidth * 0.8, height: innerHeight * 0.68 });
+
 /** Lay out the steps in open scopes. The result is reused until the structure changes. */
 function useLayout(graph: Graph, isOpen: (path: string) => boolean): Layout {
   const nodes = graph.nodes
     .filter(({ parent }) => !parent || isOpen(parent))
     .map(({ path, parent }) => ({ path, parent }));
   const structure = JSON.stringify({ nodes, edges: graph.edges });
-  // The window stands in for the canvas, so that opening the step panel does not turn the graph.
-  return useMemo(
-    () => layOut(JSON.parse(structure), { width: innerWidth * 0.7, height: innerHeight * 0.62 }),
-    [structure],
-  );
+  return useMemo(() => layOut(JSON.parse(structure), canvasSize()), [structure]);
+}
+
+function enclosingScopes(steps: Map<string, Step>, path: string): string[] {
+  const parent = steps.get(path)?.parent;
+  return parent ? [parent, ...enclosingScopes(steps, parent)] : [];
+}
+
+/**
+ * Return a test for the scopes that are open unless the user collapses them: all of them if the graph is readable that
+ * way, and otherwise those around the selected step and around the first one that failed or is waiting.
+ */
+function useOpenByDefault(graph: Graph, steps: Map<string, Step>, selected: string) {
+  const isLarge = graph.nodes.length > LARGE_GRAPH;
+  const [initial] = useState(() => {
+    const withTone = (tone: string) =>
+      graph.nodes.find((step) => step.shape !== "scope" && step.parent && toneOf(step.status) === tone);
+    return {
+      fits: !isLarge && scaleToFit(layOut(graph, canvasSize()), canvasSize()) >= MIN_READABLE_ZOOM,
+      focus: (withTone("danger") ?? withTone("warning"))?.path ?? "",
+    };
+  });
+  const around = [initial.focus, selected].flatMap((path) => enclosingScopes(steps, path));
+  return (path: string) => !isLarge && (initial.fits || around.includes(path));
 }
 
 /** Return the box to show first: the selected step, or else one that failed, is waiting or is running. */
@@ -68,8 +90,9 @@ function toEdges({ routes, direction }: Layout, selected: string): RouteEdge[] {
 export function Canvas({ graph }: { graph: Graph }) {
   const { step: selected } = useRunLocation();
   const [opened, setOpened] = useState(new Map<string, boolean>());
-  const layout = useLayout(graph, (path) => opened.get(path) ?? graph.nodes.length <= LARGE_GRAPH);
   const steps = new Map(graph.nodes.map((step) => [step.path, step]));
+  const isOpenByDefault = useOpenByDefault(graph, steps, selected);
+  const layout = useLayout(graph, (path) => opened.get(path) ?? isOpenByDefault(path));
   const scopes = new Set(graph.nodes.map((step) => step.parent));
   const edges = useMemo(() => toEdges(layout, selected), [layout, selected]);
   const nodes = layout.boxes.map(({ path, x, y, width, height, isOpen }): StepBoxNode => {

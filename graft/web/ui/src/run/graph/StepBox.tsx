@@ -1,11 +1,12 @@
 import { Handle, type Node, type NodeProps, Position } from "@xyflow/react";
 import { ChevronsDownUp, ChevronsUpDown, Undo2 } from "lucide-react";
+import type { ReactNode } from "react";
 import { Link } from "react-router";
 import { Button, StatusIcon, toneOf } from "../../components";
-import { humanize, plural } from "../../lib/format";
+import { formatCount, humanize, plural } from "../../lib/format";
 import { AnomalyIcon } from "../Assessment";
 import { useRunLocation } from "../location";
-import { CountsBar, StepDuration, sum } from "../parts";
+import { CountsBar, FailedItems, StepDuration, sum } from "../parts";
 import { hasItems, type Step } from "../resources";
 
 export type StepBoxNode = Node<{ step: Step; isOpen: boolean; onToggle?: () => void }>;
@@ -14,9 +15,15 @@ const KIND_NAMES: Record<string, string> = { nodes: "group", flow: "sub-flow", r
 /** The reason of an async flow's suspended function starts with this, and continues with its source lines. */
 const AWAITING = "awaiting ";
 
-function caption(step: Step): string {
+function caption(step: Step): ReactNode {
   if (step.is_undone) return "Undone";
   const total = sum(step.counts);
+  if (step.counts.failed)
+    return (
+      <>
+        <FailedItems counts={step.counts} /> of {formatCount(total)}
+      </>
+    );
   if (hasItems(step) && total) return plural(total, step.shape === "map" ? "item" : "iteration");
   const kind = step.role === "body" ? (KIND_NAMES[step.kind] ?? step.kind) : step.role;
   if (step.status === "waiting" && step.reason.startsWith(AWAITING)) return step.reason.slice(AWAITING.length);

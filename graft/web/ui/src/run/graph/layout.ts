@@ -13,7 +13,7 @@ export type Size = { width: number; height: number };
 export type Box = Point & Size & { path: string; isOpen: boolean };
 
 export interface Structure {
-  nodes: { path: string; parent: string }[];
+  nodes: readonly { path: string; parent: string }[];
   edges: readonly Edge[];
 }
 
@@ -25,7 +25,7 @@ export interface Layout extends Size {
 }
 
 const STEP: Size = { width: 184, height: 56 };
-const RANK_GAP = 46;
+const RANK_GAP: Record<Direction, number> = { LR: 46, TB: 30 };
 const ARROW_LENGTH = 5;
 const SCOPE_HEADER = 38;
 const SCOPE_PADDING = 14;
@@ -56,7 +56,7 @@ function layOutScope(structure: Structure, scope: string, direction: Direction):
     rankdir: direction,
     nodesep: 20,
     edgesep: 12,
-    ranksep: RANK_GAP,
+    ranksep: RANK_GAP[direction],
   });
   nested.forEach((inner, index) =>
     graph.setNode(
@@ -89,6 +89,9 @@ function layOutScope(structure: Structure, scope: string, direction: Direction):
   return result;
 }
 
+/** At a smaller zoom, the names of steps are under 10 pixels high. */
+export const MIN_READABLE_ZOOM = 0.8;
+
 export const scaleToFit = (content: Size, canvas: Size) =>
   Math.min(1, canvas.width / content.width, canvas.height / content.height);
 
@@ -117,7 +120,7 @@ export function svgPath(points: Point[], direction: Direction): string {
   // Dagre's points alternate between ranks and gaps.
   for (let index = 1; index < points.length - 1; index += 2) {
     const [from, gap, to] = [points[index - 1]![across], points[index]![along], points[index + 1]![across]];
-    const reach = RANK_GAP / 2;
+    const reach = RANK_GAP[direction] / 2;
     path += `L${at(gap - reach, from)}C${at(gap, from)} ${at(gap - reach / 2, to)} ${at(gap + reach - ARROW_LENGTH, to)}`;
   }
   return `${path}L${points.at(-1)!.x},${points.at(-1)!.y}`;

@@ -1,9 +1,8 @@
 import { useReactFlow, useViewportStore } from "@xyflow/react";
 import { useEffect, useEffectEvent, useRef } from "react";
-import { type Box, type Layout, scaleToFit } from "./layout";
+import { type Box, type Layout, MIN_READABLE_ZOOM, scaleToFit } from "./layout";
 
 const MARGIN = 24;
-const MIN_READABLE_ZOOM = 0.6;
 
 /** Return the offset that centers content that fits, and otherwise brings `focus` near the center. */
 function offset(canvas: number, content: number, focus: number): number {
