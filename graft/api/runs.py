@@ -199,14 +199,19 @@ class RunSummary:
         return self.scheduled_for or self.started_at
 
     def took_ms(self, now: int) -> int:
-        return work_ms(self.started_at, self.ended_at or now, self.status, self.idle)
+        return self._work_ms(self.started_at, self.ended_at or now, self.status)
 
     def step_ms(self, step: StepView, now: int | None = None) -> int | None:
         """Return the duration of one of its steps, or None if that has not started. An unfinished one needs `now`."""
         until = step.ended_at or now
         if step.started_at is None or until is None:
             return None
-        return work_ms(step.started_at, until, step.status, self.idle)
+        return self._work_ms(step.started_at, until, step.status)
+
+    def _work_ms(self, since: int, until: int, status: str) -> int:
+        if self.generation > 1 and any(end == until for _, end in self.idle):
+            return active_ms(since, until, self.idle)  # it finished within the millisecond of the retry
+        return work_ms(since, until, status, self.idle)
 
 
 @frozen

@@ -106,6 +106,10 @@ async def test_figures_agree_after_retries_and_reruns(api):
     assert run["took_ms"] < run["ended_at"] - run["started_at"]
 
 
+def test_a_rerun_that_finishes_at_once_excludes_the_time_before_it():
+    assert RunSummary("r", "f", "succeeded", 2, 100, 9000, "", "", idle=((105, 9000),)).took_ms(0) == 5
+
+
 async def test_a_failure_shows_its_output_and_its_retries(api):
     await api.run(WAREHOUSE)
     await api.post_ok("/runs/r/retry")

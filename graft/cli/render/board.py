@@ -66,6 +66,7 @@ class Line(msgspec.Struct, eq=False):
     attempt: int = 0
     started_at: int | None = None
     ended_at: int | None = None
+    took_ms: int | None = None  # known only from a view, not from events
     due_at: int | None = None  # when its timer fires
     member: str = ""
     progress: str = ""  # the latest progress message, while running
@@ -175,6 +176,7 @@ class Board:
             step = waiting.popleft()
             line = self.line(step.path)
             line.started_at, line.ended_at, line.attempt = step.started_at, step.ended_at, step.attempt
+            line.took_ms = view.step_ms(step)
             line.total, line.due_at, line.member = step.map_total, step.due_at, step.member
             line.call, line.is_short = step.call, (step.due_at or 0) - now_ms() <= SHORT_DEADLINE_MS
             if step.rounds is not None:  # the view omits early iterations of a long loop
@@ -208,7 +210,7 @@ class Board:
         if event.attempt:
             line.attempt = event.attempt
         if status in STATUSES:
-            line.contained = False
+            line.contained, line.took_ms = False, None
             if status == "running" and _is_fresh_start(line):
                 line.started_at = event.at
                 self._open(line)
@@ -489,7 +491,9 @@ def _item_label(path: str, parent_line: Line) -> str:
 
 
 def _details(line: Line, now: int, idle: Idle) -> Iterable[Span]:
-    if line.started_at is not None:
+    if line.took_ms is not None:
+        yield (formatting.duration(line.took_ms), "dim")
+    elif line.started_at is not None:
         yield (formatting.duration(work_ms(line.started_at, line.ended_at or now, line.status, idle)), "dim")
     if line.attempt > 1:
         yield (f"attempt {line.attempt}", "dim" if line.status == "succeeded" else "yellow")
