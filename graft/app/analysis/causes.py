@@ -425,7 +425,8 @@ def _rerun_causes(
     for event in events:
         if event.reason.startswith(NOT_READY):
             continue
-        if failed and event.what == "backing_off" and event.reason != failed[0].reason:
+        is_repeat = bool(failed) and event.reason == failed[-1].reason and event.attempt > failed[-1].attempt
+        if failed and event.what == "backing_off" and not is_repeat:
             yield _retried(failed)
             failed = []
         if event.what == "backing_off":

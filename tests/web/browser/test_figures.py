@@ -12,6 +12,11 @@ from tests.web.test_figures import NIGHTLY, WAREHOUSE
 
 pytestmark = pytest.mark.release
 
+BASELINE = """element => {
+    const marker = element.appendChild(document.createElement("span"));
+    marker.style.display = "inline-block";
+    return marker.getBoundingClientRect().bottom;
+}"""
 STAGES = "".join(
     f"[nodes.s{i}]\nneeds = {[f's{i - 1}'] if i else []}\n"
     + "".join(f"nodes.n{j} = {{ value = 1, needs = {[f'n{j - 1}'] if j else []} }}\n" for j in range(4))
@@ -62,6 +67,8 @@ def test_a_graph_that_would_be_too_small_starts_with_its_groups_collapsed(ui, pa
         expect(node(page, path, "Succeeded")).to_be_in_viewport(ratio=1)
     button(page, "Expand s0").click()
     expect(node(page, "s0/n0", "Succeeded")).to_be_visible()
+    name, caption = (node(page, "s0", "Succeeded").locator(part) for part in ("strong", ".graph-caption .truncate"))
+    assert name.evaluate(BASELINE) == pytest.approx(caption.evaluate(BASELINE), abs=0.5)
 
 
 def test_schedules_warn_of_a_missing_scheduler_and_label_their_runs(ui, page):

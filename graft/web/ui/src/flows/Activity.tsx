@@ -2,11 +2,11 @@ import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
-import { Async, Card, Stats, Time } from "../components";
+import { Async, Card, Stats, Time, toneOf } from "../components";
 import { formatDuration, formatTime, plural } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
-import { describeRun, Grid, toneOfRun } from "./Grid";
+import { describeRun, Grid } from "./Grid";
 
 function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
   const longest = Math.max(1, ...runs.map((run) => run.took_ms));
@@ -36,7 +36,7 @@ function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
             title={describeRun(run)}
             style={{ left: `${x}%`, top: `${y}%` }}
           >
-            <span className="dot" data-tone={toneOfRun(run)} />
+            <span className="dot" data-tone={toneOf(run.status)} />
           </Link>
         ))}
       </div>

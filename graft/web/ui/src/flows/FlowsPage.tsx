@@ -13,10 +13,11 @@ import {
   StatusIcon,
   Table,
   Time,
+  toneOf,
 } from "../components";
 import { useQueryParam } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
-import { describeRun, toneOfRun } from "./Grid";
+import { describeRun } from "./Grid";
 import { useFlows } from "./queries";
 import { lacksScheduler } from "./Schedules";
 import { StartDialog } from "./StartDialog";
@@ -47,7 +48,8 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
             to={runUrl(run.run_id)}
             tabIndex={-1}
             title={describeRun(run)}
-            data-tone={toneOfRun(run)}
+            data-tone={toneOf(run.status)}
+            data-has-failures={run.tolerated > 0}
           />
         ))}
       </div>

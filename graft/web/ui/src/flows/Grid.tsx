@@ -31,9 +31,6 @@ export function describeRun(run: Run): string {
   return `${run.run_id}: ${details.filter(Boolean).join(", ")}`;
 }
 
-/** Return the tone of a run. A success with tolerated failures is a warning. */
-export const toneOfRun = (run: Run) => (run.status === "succeeded" && run.tolerated ? "warning" : toneOf(run.status));
-
 /** Return a label for each scheduled run, in its schedule's time zone. It includes the time if dates repeat. */
 function scheduleLabels(runs: readonly Run[], schedules: readonly Schemas["ScheduleView"][]): string[] {
   function label({ schedule, scheduled_for }: Run, time: Intl.DateTimeFormatOptions = {}) {
@@ -105,7 +102,8 @@ function GridTable({ name, grid }: { name: string; grid: Schemas["FlowGrid"] }) 
                   to={runUrl(run.run_id)}
                   tabIndex={index ? -1 : 0}
                   title={describeRun(run)}
-                  data-tone={toneOfRun(run)}
+                  data-tone={toneOf(run.status)}
+                  data-has-failures={run.tolerated > 0}
                 >
                   <span style={{ height: `${(100 * run.took_ms) / longest}%` }} />
                 </Link>

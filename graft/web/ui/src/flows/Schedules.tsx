@@ -31,7 +31,8 @@ export function SchedulerWarning({ schedules }: { schedules: readonly Schedule[]
     schedules.some(lacksScheduler) && (
       <Notice tone="warning">
         <strong>No scheduler is running, so scheduled runs will not start.</strong> Start one on this data directory
-        with <code>graft deploy FLOW --detach</code> or <code>graft serve</code>.
+        with <code className="command">graft deploy FLOW --detach</code> or <code className="command">graft serve</code>
+        .
       </Notice>
     )
   );

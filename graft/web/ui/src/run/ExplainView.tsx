@@ -36,7 +36,7 @@ function Report({ explanation }: { explanation: Schemas["Explanation"] }) {
                 </div>
                 {(!causes.length || toneOf(status) === "danger") && <Message text={reason} />}
                 <div className="muted">
-                  <Causes causes={causes} />
+                  <Causes causes={causes.filter(({ code }) => code !== "generation" || status === "succeeded")} />
                 </div>
               </li>
             ))}
