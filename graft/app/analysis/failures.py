@@ -24,11 +24,11 @@ def error_title(error: ErrorRecord) -> str:
     return title if title.startswith(error.type) else plain_reason(f"{error.type}: {title}")
 
 
-def failure_reason(step: StepView) -> str:
+def failure_reason(step: StepView, *, with_output: bool = True) -> str:
     """Return a step's reason or else its error. For a failed command, add the line of output that explains it."""
     if step.error is None:
         return step.reason
-    line = plain_text(error_line(step.error)) if step.error.node == step.path else ""
+    line = plain_text(error_line(step.error)) if with_output and step.error.node == step.path else ""
     return (step.reason or error_title(step.error)) + (f": {line}" if line else "")
 
 

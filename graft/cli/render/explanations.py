@@ -39,8 +39,8 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
             yield [(f"  {display_reason(text)}", "")]
 
 
-def _state(view: RunView, step: StepView, link: str = " ") -> list[Span]:
-    reason, condition = failure_reason(step), view.condition_of(step)
+def _state(view: RunView, step: StepView, link: str = " ", *, with_output: bool = True) -> list[Span]:
+    reason, condition = failure_reason(step, with_output=with_output), view.condition_of(step)
     return [
         (step.path, "bold"),
         (link, ""),
@@ -142,7 +142,7 @@ def _time_lines(report: RunExplanation) -> Iterator[list[Span]]:
 def step_explanation_lines(report: StepExplanation) -> Iterator[list[Span]]:
     """Render a step's state, causes, dependencies and history."""
     step = report.step
-    yield _state(report.tree.view, step)
+    yield _state(report.tree.view, step, with_output=False)  # the whole error follows
     for cause in report.causes:
         if not (cause.code == "need" and cause.steps) and cause.text != step.reason:  # dependencies are listed below
             yield _cause(cause)
