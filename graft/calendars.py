@@ -59,6 +59,13 @@ def check_cron(text: str) -> None:
         raise ValueError("no date matches in the next 50 years")
 
 
+def describe_cron(text: str) -> str:
+    """Put a valid cron expression into words."""
+    from cronsim import CronSim
+
+    return CronSim(SHORTHANDS.get(text, text), _REFERENCE_DATE).explain()
+
+
 def check_zone(name: str) -> None:
     """Raise ValueError if the time zone is unknown."""
     try:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import frozen
+from attrs import field, frozen
 
+from graft.api.runs import LOCAL
 from graft.errors import RunConflict
 from graft.plan import Plan
 from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention
@@ -180,6 +181,8 @@ class ScheduleView:
         next_at: The next scheduled time, or None while it is paused.
         past: The most recent scheduled times, oldest first.
         due_at: The oldest scheduled time that has not been handled. It is in the past if the schedule is late.
+        description: The cron expression in words.
+        has_scheduler: False if no process would start its runs. A cluster always has one.
     """
 
     name: str
@@ -194,3 +197,5 @@ class ScheduleView:
     next_at: int | None
     past: tuple[MomentView, ...]
     due_at: int | None = None
+    description: str = ""
+    has_scheduler: bool = field(default=True, eq=False, metadata=LOCAL)

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from graft.api import exit_codes
-from graft.api.runs import work_ms
 from graft.api.timestamps import iso
 from graft.plan import ErrorRecord
 from graft.plan.tags import displayed
@@ -35,7 +34,7 @@ TIMESTAMPS: Final = frozenset(
 HEXADECIMAL: Final = frozenset({"incarnation", "state_hash"})  # too large for many JSON parsers
 NULL_IF_EMPTY: Final = frozenset(
     {"paused", "schedule", "member", "item", "cluster", "leader", "address", "zone", "region", "match", "started_by"}
-    | {"placement"}
+    | {"placement", "error_line"}
 )
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects
@@ -134,7 +133,7 @@ def step_record(
     view: RunView, step: StepView, heartbeat: StepProgress | None = None, *, stale: bool = False
 ) -> dict[str, Any]:
     progress = None if heartbeat is None else {"text": heartbeat.text, "at": iso(heartbeat.at)}
-    values = _fields(step, stale=stale, took_ms=_duration_ms(step, view), progress=progress)
+    values = _fields(step, stale=stale, took_ms=view.step_ms(step), progress=progress)
     values["call"] = step.call and _fields(step.call)
     return {"type": "step", "run": view.run_id} | values
 
@@ -183,9 +182,3 @@ def exit_code(view: RunView) -> int:
     if "uncertain" in statuses:
         return exit_codes.UNCERTAIN
     return exit_codes.WAITING
-
-
-def _duration_ms(step: StepView, view: RunView) -> int | None:
-    if step.started_at is None or step.ended_at is None:
-        return None
-    return work_ms(step.started_at, step.ended_at, step.status, view.idle)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from graft.api.protocol import OnMemberLost, ignore_lost
-from graft.app.data_directory import has_owner, stopped_at
+from graft.app.data_directory import has_owner, has_scheduler, stopped_at
 from graft.errors import GraftError, RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
 from graft.platform import LINUX
@@ -22,7 +22,7 @@ from graft.storage.lock import LOCK, read_lock_owner
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
-    from graft.api.deployments import DeploymentView
+    from graft.api.deployments import DeploymentView, ScheduleView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.runs import EventView, StepProgress
@@ -59,6 +59,10 @@ class StoredRuns(StateReader):
         import trio
 
         return trio.run(query_progress, Path(self._data), self._stored(run_id))
+
+    async def schedules(self) -> Sequence[ScheduleView]:
+        is_running = has_scheduler(self._data)
+        return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules()]
 
     async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
         from graft.service.queries.history import FILES

@@ -115,9 +115,7 @@ async def attach_to_run(
                 note(detached_text(engine, run_id, flags, persistent=persistent))
                 interrupts.exit_text = ""  # a forced exit must not repeat it
             else:
-                print_summary(
-                    final, code, tails, flags=flags, persistent=persistent, opened_at=opened_at, verbosity=verbosity
-                )
+                print_summary(final, code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
             flush()
         except BrokenPipeError:  # still return the run's exit code
             silence_broken_pipes()

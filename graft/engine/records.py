@@ -278,6 +278,7 @@ class Run(Record):
     published: int = 0  # the version of its published state (`graft.engine.operations.interaction`)
     streamed: int = 0  # the offset of the last item of its stream
     has_requests: bool = False
+    tolerated: int = 0  # its steps with `is_tolerated`
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -465,6 +466,7 @@ class Step(Record):
     is_resumed: bool = False  # of an async flow's function: its events show it as running across suspensions
     chunks: int = 0  # emitted by its latest attempt
     stream_path: str = ""  # its path, while it has `chunks`
+    is_tolerated: bool = False  # it failed, and its scope continued
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

@@ -276,7 +276,19 @@ def _child_finished(s: State, step: Step) -> None:
         loops.iteration_finished(s, scope, step)
     else:
         _node_finished(s, scope, step)
+    if step.status in BAD and scope.kind != "loop" and scope.of == NONE and s.meta.rules >= 9:
+        set_tolerated(s, step, is_tolerated=scope.status == "running" or scope.outcome == "succeeded")
     close_if_done(s, scope)
+
+
+def set_tolerated(s: State, step: Step, *, is_tolerated: bool) -> None:
+    """Add a failed step to `Run.tolerated`, or remove it. The count lets a list of runs skip their steps."""
+    if step.is_tolerated != is_tolerated:
+        run = s.run_of(step)
+        s.edit(run)
+        s.edit(step)
+        step.is_tolerated = is_tolerated
+        run.tolerated += 1 if is_tolerated else -1
 
 
 def _call_or_function_finished(s: State, scope: Scope, step: Step) -> bool:

@@ -271,6 +271,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     is_undone = is_undone or step.ordinal in rerun.undone.get(step.scope, ())
     s.edit(step)
     items.count_plain(s, s.scope_of(step), step, -1)
+    scopes.set_tolerated(s, step, is_tolerated=False)
     interaction.reset_stream(s, step)
     child = s.scopes.get((step.run, step.child))
     retained = (
@@ -298,6 +299,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
 
 def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     step.error, step.ended_wall, step.ending, step.contained = None, 0, "", False
+    scopes.set_tolerated(s, step, is_tolerated=False)
     if s.meta.rules >= 7:
         step.neutral = False  # the race that it lost is run again
     if step.concurrency_key:

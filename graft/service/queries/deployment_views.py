@@ -17,7 +17,7 @@ from graft.api.deployments import (
     TriggerView,
     VersionView,
 )
-from graft.calendars import scheduled_times
+from graft.calendars import describe_cron, scheduled_times
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.records import Completion, DeployedVersion, Deployment, Schedule, Trigger, decode_record
 from graft.errors import UnknownFlow
@@ -132,4 +132,5 @@ def schedule_view(schedule: Schedule, now: int) -> ScheduleView:
         next_at=next_at,
         past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
         due_at=None if schedule.paused else next(scheduled_times(declared, schedule.last_time), None),
+        description=declared.cron and describe_cron(declared.cron),
     )

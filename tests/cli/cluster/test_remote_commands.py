@@ -200,7 +200,9 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
     write("two.toml", TWO)
     at = ("--server", server) if elsewhere else ("--data", str(tmp_path / "own"))
     run_id = f"two-{elsewhere}"
+    started = time.monotonic()
     assert graft("run", "two.toml", "--id", run_id, "--no-bundle", *at).code == 1
+    longest = time.monotonic() - started
     pause_sync(1)
     (tmp_path / "ok2").touch()
     submit = Client.submit
@@ -212,7 +214,7 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
     monkeypatch.setattr(Client, "submit", slowly)
     started = time.monotonic()
     result = graft("retry", run_id, *at)
-    longest = time.monotonic() - started
+    longest += time.monotonic() - started
     assert result.code == 0
     shown = [line.split()[1:3] for line in result.err.splitlines() if re.match(r" +\d+\.\d+s  ", line)]
     assert [item for item in shown if item[1] == "succeeded"] == [["b", "succeeded"], ["c", "succeeded"]]
@@ -220,7 +222,7 @@ def test_retry_shows_all_steps_and_excludes_idle_time(
     took = re.search(r"two succeeded in (\S+)  ", result.err)
     assert took is not None
     assert took[1].endswith("ms") or float(took[1].removesuffix("s")) <= longest + 0.1  # it is rounded
-    assert "after its first start" in graft("show", run_id, *at).out
+    assert took[0] in graft("show", run_id, *at).out
 
 
 def test_cancel_and_resume_reject_finished_run(graft: Graft, server: str) -> None:

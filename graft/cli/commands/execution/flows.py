@@ -13,6 +13,7 @@ from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
 from graft.app.analysis.deployment_changes import read_source, replacement_warnings, version_changes
+from graft.app.analysis.health import flow_failures
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.stored_runs import query_deliveries
@@ -32,6 +33,7 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import UsageError
+from graft.formatting import join_names
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"
@@ -101,10 +103,14 @@ async def _print_source(reader: RunReader, deployment: DeploymentView, as_json: 
 
 async def _print_flow(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:
     active = [schedule for schedule in await reader.schedules() if schedule.flow == deployment.summary.name]
+    failed = [run.run_id for run in await flow_failures(reader, deployment.summary.name)]
     if as_json:
-        out_json(deployment_record(deployment) | {"active_schedules": list(map(schedule_record, active))})
+        status = {"active_schedules": list(map(schedule_record, active)), "failing_runs": failed}
+        out_json(deployment_record(deployment) | status)
     elif deployment.number == deployment.summary.version:
         print_lines(deployment_lines(deployment, list(map(describe_schedule, active))))
+        if failed:
+            print_lines([[], [("Failing", "bold")], [(f"  {join_names(failed)}", "red")]])
     else:
         declared = [f"{schedule.name}: {format_timing(schedule)}" for schedule in deployment.content.schedules]
         print_lines(deployment_lines(deployment, declared))

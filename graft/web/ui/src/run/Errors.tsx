@@ -11,14 +11,14 @@ const leaves = (error: StepError): StepError[] =>
   error.type === "group" && error.cause?.length ? error.cause.flatMap(leaves) : [error];
 
 /** The first failure of a run in one line, with a link to its step. */
-export function ErrorSummary({ error }: { error: StepError }) {
+export function ErrorSummary({ error, line }: { error: StepError; line: string }) {
   const [first = error, ...others] = leaves(error);
   return (
     <section className="run-failure notice row" data-tone="danger" aria-label="Failure">
       <CircleX />
       {first.node && <StepLink path={first.node} />}
-      <span className="grow truncate" title={first.title}>
-        {first.title}
+      <span className="grow truncate" title={line || first.title}>
+        {line || first.title}
       </span>
       {others.length > 0 && <span className="numeric">and {plural(others.length, "other error")}</span>}
       <code className="wide-only">{first.type}</code>

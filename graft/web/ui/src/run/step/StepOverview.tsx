@@ -1,34 +1,15 @@
 import { Download } from "lucide-react";
 import type { Schemas } from "../../api/client";
-import { Code, Duration, Facts, Json, Message, StatusIcon, Time } from "../../components";
+import { Code, Facts, Json, Message, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
 import { Artifacts } from "../Artifacts";
 import { ErrorTree } from "../Errors";
 import { useRunLocation } from "../location";
-import { Causes, ClockTime, describeCounts, Section, Values } from "../parts";
+import { Causes, describeCounts, Section, Values } from "../parts";
 import { resourceUrl } from "../resources";
+import { Attempts, causesOfStatus } from "./Attempts";
 
 type Props = { detail: Schemas["StepDetail"] };
-
-function Attempts({ detail: { attempts, step } }: Props) {
-  return (
-    <ol className="run-list">
-      {attempts.map(({ number, outcome, member, reason, started_at, ended_at }, index) => (
-        <li key={index}>
-          <div className="row">
-            <StatusIcon status={outcome || step.status} />
-            <strong>Attempt {number}</strong>
-            {number <= (attempts[index - 1]?.number ?? 0) && <span className="muted">after a restart</span>}
-            <span className="grow truncate muted">{member && `on ${member}`}</span>
-            <ClockTime at={started_at} />
-            {!!ended_at && <Duration start={started_at} end={ended_at} />}
-          </div>
-          {reason && <p className="muted small">{reason}</p>}
-        </li>
-      ))}
-    </ol>
-  );
-}
 
 function Output({ detail: { step, has_output, output, output_note } }: Props) {
   const { runId } = useRunLocation();
@@ -51,7 +32,7 @@ function Output({ detail: { step, has_output, output, output_note } }: Props) {
 
 export function StepOverview({ detail }: Props) {
   const { step, error, traceback, inputs, unknown_inputs, attempts, artifacts } = detail;
-  const causes = detail.causes.filter(({ code }) => code !== "retry"); // the attempts show these
+  const causes = causesOfStatus(detail);
   const hasInputs = Object.keys(inputs).length > 0;
   const hasUnknownInputs = Object.keys(unknown_inputs).length > 0;
   return (
