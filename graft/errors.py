@@ -27,6 +27,8 @@ A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, whic
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 
 class GraftError(Exception):
     """The base class of Graft's exceptions. `str()` returns the message followed by the hint.
@@ -53,9 +55,18 @@ class GraftError(Exception):
 
 
 class UsageError(GraftError):
-    """The request is invalid, and will fail again unless it is changed."""
+    """The request is invalid, and will fail again unless it is changed.
+
+    Attributes:
+        fields: The problem with each argument or param that is to blame, by name. It may be incomplete.
+    """
 
     exit_code = 2
+    fields: Mapping[str, str] = {}
+
+    def __init__(self, message: str, *, hint: str | None = None, fields: Mapping[str, str] | None = None) -> None:
+        super().__init__(message, hint=hint)
+        self.fields = dict(fields or {})
 
 
 class InvalidFlow(UsageError):
@@ -79,7 +90,12 @@ class InvalidParams(UsageError):
 
 
 class UnknownRun(UsageError):
-    """No run has the given id."""
+    """No run has the given id, or the run has no step with the given path."""
+
+
+def unknown_step(message: str, *, hint: str | None = None) -> UnknownRun:
+    """Return the error for a step that an existing run lacks. It is no subclass, which older clients would not know."""
+    return UnknownRun(message, hint=hint, fields={"path": message})
 
 
 class UnknownFlow(UsageError):

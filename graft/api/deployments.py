@@ -93,6 +93,7 @@ class VersionView:
         number: Counts from 1 for each flow.
         replaced: The version that was current when this one was deployed, or 0. A rollback returns to it.
         note: Who deployed it and why, such as `by ann: fix the query`.
+        base: Its bundle or directory, as in `Deploy`. Empty if the server is too old to report it.
     """
 
     number: int
@@ -100,6 +101,7 @@ class VersionView:
     deployed_at: int
     note: str
     plan_hash: str
+    base: str = ""
 
 
 @frozen

@@ -46,6 +46,7 @@ class Upgrade:
     keep: Sequence[str] = ()
     reason: str = ""
     data: list[str] | str | None = None  # the paths of nodes to run again, or `DRY_RUN`
+    path: str | None = None  # a step of a finished run to rerun from, as in `Retry`
 
 
 @frozen

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+import re
+from typing import Any, Final
 
 from attrs import frozen
 
+from graft.api.runs import RunView
 from graft.plan import Param
 from graft.plan.types import head, render_type, required
+
+# What a summarized view has in place of a large or opaque value. Ordinary text can match too, which is harmless.
+_SUMMARY: Final = re.compile(r"<[^<>]+>")
 
 
 @frozen
@@ -55,3 +60,21 @@ def param_view(param: Param) -> ParamView:
         max=param.max,
         secret=param.secret,
     )
+
+
+@frozen
+class RunParams:
+    """The params of a run, as a start takes them. `omitted` names those that are secret, very large, or not JSON."""
+
+    values: dict[str, Any]
+    omitted: tuple[str, ...]
+
+
+def reusable_params(run: RunView) -> RunParams:
+    """Select the params that a summarized view has in full."""
+    declared, values = {param.name: param for param in run.plan.root.params}, {}
+    for name, value in run.params.items():
+        is_summary = isinstance(value, str) and _SUMMARY.fullmatch(value)
+        if name in declared and not (declared[name].secret or is_summary):
+            values[name] = value
+    return RunParams(values, tuple(name for name in run.params if name not in values))

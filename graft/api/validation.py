@@ -27,7 +27,7 @@ def validate_run_id(run_id: str) -> str:
     """Return `run_id`, or raise UsageError if it is invalid."""
     if not RUN_ID.fullmatch(run_id):
         hint = "use 1 to 200 letters, digits and . _ : @ + = , -, starting with a letter or a digit"
-        raise UsageError(f"{run_id[:80]!r} is not a valid run id", hint=hint)
+        raise UsageError(f"{run_id[:80]!r} is not a valid run id", hint=hint, fields={"run_id": hint})
     return run_id
 
 
@@ -84,18 +84,23 @@ def validate_values(params: Iterable[Param], raw: Mapping[str, Any], heading: st
     Raises InvalidParams, listing every problem under `heading`. Messages call a value a `noun`, such as "param".
     """
     declared = {param.name: param for param in params}
-    problems = [f"unknown {noun} `{name[:80]}`" for name in raw if name not in declared]
+    unknown = [name[:80] for name in raw if name not in declared]
+    problems = [f"unknown {noun} `{name}`" for name in unknown]
+    fields = dict.fromkeys(unknown, f"there is no such {noun}")
     values: dict[str, Any] = {}
     for name, param in declared.items():
         if name in raw:
             values[name], errors = _convert(param, raw[name])
             problems += [f"`{name}`: {problem}" for problem in errors]
+            if errors:
+                fields[name] = "; ".join(errors)
         elif param.default is not None:
             values[name] = msgspec.json.decode(param.default)
         else:
             problems.append(f"`{name}` is missing ({render_type(param.type)})")
+            fields[name] = "a value is required"
     if problems:
-        raise InvalidParams("\n".join([heading, *(f"  - {problem}" for problem in problems)]))
+        raise InvalidParams("\n".join([heading, *(f"  - {problem}" for problem in problems)]), fields=fields)
     return values
 
 

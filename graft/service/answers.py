@@ -11,7 +11,7 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run
-from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.errors import RunConflict, UsageError, unknown_step
 from graft.ids import StepKey
 from graft.plan import Plan
 from graft.plan.actions import WaitAction
@@ -96,7 +96,7 @@ class AnswerValidator:
         key = self._paths.resolve(run.no, path)
         if key is None:
             hint = f"`graft inbox` lists the waiting steps, and `graft show {run.id}` all steps"
-            raise UnknownRun(f"run {run.id} has no step {path}, or its parent has not started", hint=hint)
+            raise unknown_step(f"run {run.id} has no step {path}, or its parent has not started", hint=hint)
         scope = self._values.scope(run.no, key[1])
         node = self._paths.node(scope, key[2])
         if not isinstance(node.action, WaitAction) or node.action.signal:

@@ -32,6 +32,7 @@ from graft.engine.commands import (
     RetryRun,
     StartRun,
     UnpauseRun,
+    UpgradeRun,
 )
 from graft.engine.driver.environment import Capacity
 from graft.engine.driver.host import Host
@@ -49,7 +50,7 @@ from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.state import State
 from graft.engine.steps import RESTART
-from graft.errors import RunConflict, UnknownRun, UsageError, too_old
+from graft.errors import RunConflict, UsageError, too_old, unknown_step
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
 from graft.plan.calls import REQUEST_PREFIX, is_async, is_function
@@ -73,6 +74,7 @@ from graft.service.receipts import Receipts
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
 from graft.service.upgrades import (
+    called_plans,
     check_approvals,
     check_async_approvals,
     check_replay,
@@ -246,6 +248,7 @@ class Runs(RunReader):
             raise RunConflict(
                 f"run {command.run_id} already exists with a different flow or different params",
                 hint=f"choose another --id, or see it with `graft show {command.run_id}`",
+                fields={"run_id": "another run has this id, with a different flow or different params"},
             )
 
     async def watch(
@@ -391,22 +394,26 @@ class Runs(RunReader):
         reason: str = "",
         *,
         data: Any = None,
+        path: str | None = None,
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
         """Migrate a run to `plan`, and wait until the steps that must restart have stopped.
 
         Raises Denied if `plan` weakens an approval that the caller may not answer, and RunConflict if it cannot replay
-        the history of an async flow. For `data`, see `Upgrade`.
+        the history of an async flow. For `data` and `path`, see `Upgrade`.
         """
         run, is_dry_run = self._run(run_id), data == DRY_RUN
         data = None if is_dry_run else data
-        new_plan, command = plan_upgrade(self._values, run, plan, base, keep, format_attribution(by, reason), data)
+        if path is not None and self._host.driver.version < (since := UpgradeRun.field_versions["from_step"]):
+            raise too_old(self._host.driver.version, since)
+        from_step, attribution = None if path is None else self._key(run, path)[1:], format_attribution(by, reason)
+        new_plan, command = plan_upgrade(self._values, run, plan, base, keep, attribution, data, from_step)
         check_approvals(self.run_view(run_id, brief=True), plan, by, roles)
         rerun = [names_of(new_plan.root)[number] for block, number in (*command.rerun, *command.inside) if block == 0]
-        await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], rerun)
+        await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [*rerun, path or ""])
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
-            check_async_approvals(self._values, self._view.scopes_of(run.no), by, roles)
+            check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED)
@@ -627,7 +634,7 @@ class Runs(RunReader):
         if key is None:
             is_known = self._paths.resolve(run.no, path) is not None
             message = f"step {path} of run {run.id} has not started" if is_known else f"run {run.id} has no step {path}"
-            raise UnknownRun(message, hint=f"see `graft show {run.id}`")
+            raise unknown_step(message, hint=f"see `graft show {run.id}`")
         return key
 
     @staticmethod

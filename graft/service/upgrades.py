@@ -48,7 +48,14 @@ _CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
 
 
 def plan_upgrade(
-    values: Values, run: Run, flow: Plan, base: str, keep: Sequence[str], attribution: str, stale: Any = None
+    values: Values,
+    run: Run,
+    flow: Plan,
+    base: str,
+    keep: Sequence[str],
+    attribution: str,
+    stale: Any = None,
+    from_step: tuple[int, int] | None = None,
 ) -> tuple[Plan, UpgradeRun]:
     """Return the run's new plan and the command, not yet timestamped, that migrates it.
 
@@ -69,12 +76,14 @@ def plan_upgrade(
     hint = f"use `graft retry {run.id}` to run steps again"
     if plan == old and (not base or is_same_base(base, run.base)) and not rerun:
         raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint)
-    if run.status == "succeeded" and not (rerun or inside):
+    if run.status == "succeeded" and not (rerun or inside or from_step):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
     change = "to new code" if plan == old else f"from plan {short_hash(old)} to {short_hash(plan)}"
     description = f"upgraded {attribution}, {change}"
     params = msgspec.json.encode(_migrate_params(values, run, old, flow))
-    return plan, UpgradeRun(run.no, plan_hash(plan), run.generation, params, rerun, inside, base, description)
+    return plan, UpgradeRun(
+        run.no, plan_hash(plan), run.generation, params, rerun, inside, base, description, from_step=from_step
+    )
 
 
 def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str, Any]:
@@ -95,13 +104,18 @@ def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str,
     return values.encrypt_params(run.id, new.root, migrated)
 
 
-def check_async_approvals(values: Values, scopes: Iterable[Scope], caller: str, roles: frozenset[str] | None) -> None:
-    """Raise Denied unless `caller` may change the code of the async flows among the scopes of a run."""
+def called_plans(values: Values, scopes: Iterable[Scope]) -> Iterator[Plan]:
+    """Yield the plans of the calls that the async flows among the scopes of a run have made."""
+    journals = filter(None, (values.journal(scope) for scope in scopes if scope.history is not None))
+    return (template.plan for journal in journals for template in journal.templates.values())
+
+
+def check_async_approvals(called: Iterable[Plan], caller: str, roles: frozenset[str] | None) -> None:
+    """Raise Denied unless `caller` may change the code of an async flow that has made these calls."""
     if roles is not None and "operator" not in roles:
         message = "only an operator may upgrade a run of an async flow, because new code could skip an approval"
         raise Denied(message, reason="role", hint="ask an operator, or start a new run")
-    journals = filter(None, (values.journal(scope) for scope in scopes if scope.history is not None))
-    for plan in (template.plan for journal in journals for template in journal.templates.values()):
+    for plan in called:
         for path, wait in _restricted(plan, plan.root, ()):
             if not may_answer(wait, caller, roles):
                 raise Denied(

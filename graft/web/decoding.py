@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 from typing import Any
 
@@ -16,6 +17,10 @@ from graft.web.problems import HttpError, not_found
 from graft.web.routing import JSON, NAMESPACE_PARAMETER, PUBLIC, Parameter, Route
 
 MAX_INTEGER = 1 << 62  # of a parameter, so that it fits in a storage key and a protobuf field
+# How msgspec ends the message for an invalid value, and words that for a missing field.
+_LOCATED = re.compile(
+    r"(?:Object missing required field `(?P<missing>\w+)`|(?P<problem>.*?))(?: - at `\$\.?(?P<at>.*)`)?"
+)
 
 
 def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
@@ -30,7 +35,7 @@ def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
         if texts:
             arguments[name] = _decode_parameter(parameter, texts)
         elif parameter.is_required:
-            raise UsageError(f"the query parameter `{name}` is required")
+            raise UsageError(f"the query parameter `{name}` is required", fields={name: "a value is required"})
     return arguments
 
 
@@ -49,13 +54,13 @@ def _decode_parameter(parameter: Parameter, texts: list[str]) -> Any:
     subject = f"the {parameter.location} parameter `{parameter.name}`"
     is_repeatable = parameter.default == ()
     if len(texts) > 1 and not is_repeatable:
-        raise UsageError(f"{subject} is given more than once")
+        raise UsageError(f"{subject} is given more than once", fields={parameter.name: "it is given more than once"})
     try:
         value = msgspec.convert(texts if is_repeatable else texts[0], parameter.type, strict=False)
     except msgspec.ValidationError as error:
-        raise UsageError(f"{subject} is invalid: {error}") from None
+        raise UsageError(f"{subject} is invalid: {error}", fields={parameter.name: str(error)}) from None
     if isinstance(value, int) and abs(value) > MAX_INTEGER:
-        raise UsageError(f"{subject} is out of range")
+        raise UsageError(f"{subject} is out of range", fields={parameter.name: "it is out of range"})
     return value
 
 
@@ -88,21 +93,29 @@ def decode_body(data: bytes, content_type: str, record: Any) -> Any:
     except InvalidParams as error:
         raise UsageError(error.message) from None
     except msgspec.ValidationError as error:
-        raise UsageError(f"the request body is invalid: {error}") from None
+        raise UsageError(f"the request body is invalid: {error}", fields=_invalid_field(str(error))) from None
     _check_fields(raw, body)
     return body
 
 
-def _check_fields(raw: Any, decoded: Any) -> None:
+def _invalid_field(message: str) -> dict[str, str]:
+    """Return the field that a message of msgspec is about, such as `start.flow`, with its problem."""
+    match = _LOCATED.fullmatch(message)
+    name = ".".join(filter(None, (match["at"], match["missing"]))) if match else ""
+    return {name: match["problem"] or "a value is required"} if match and name else {}
+
+
+def _check_fields(raw: Any, decoded: Any, prefix: str = "") -> None:
     """Reject unknown fields, which msgspec ignores in attrs classes."""
     if attrs.has(type(decoded)):
-        _check_names(raw, attrs.fields_dict(type(decoded)), "field")
+        _check_names(raw, attrs.fields_dict(type(decoded)), "field", prefix)
         for name, value in raw.items():
-            _check_fields(value, getattr(decoded, name))
+            _check_fields(value, getattr(decoded, name), f"{prefix}{name}.")
 
 
-def _check_names(names: Iterable[str], expected: Collection[str], noun: str) -> None:
+def _check_names(names: Iterable[str], expected: Collection[str], noun: str, prefix: str = "") -> None:
     for name in names:
         if name not in expected:
             hint = f"expected one of: {', '.join(expected)}" if expected else None
-            raise UsageError(f"unknown {noun} `{name[:80]}`", hint=hint)
+            fields = {prefix + name[:80]: f"there is no such {noun}"}
+            raise UsageError(f"unknown {noun} `{name[:80]}`", hint=hint, fields=fields)

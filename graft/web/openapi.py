@@ -95,11 +95,19 @@ class _Builder:
         if route.status >= 300:
             return {str(route.status): {"description": "A redirect"}}
         is_opaque = inspect.isclass(record) and issubclass(record, Response)
-        content = {route.media_type: {"schema": {} if is_opaque else self._schema(record)}}
-        return {str(route.status): {"description": "Success", "content": content}}
+        schema = {} if is_opaque else self._schema(record)
+        if route.media_type == JSON:
+            content = {"schema": schema}
+        elif route.media_type.startswith("text/"):  # the record is in each event of a stream, and is not the body
+            content = {"schema": {"type": "string"}} | ({"x-event-schema": schema} if schema else {})
+        else:
+            content = {"schema": {"type": "string", "format": "binary"}}
+        return {str(route.status): {"description": "Success", "content": {route.media_type: content}}}
 
     def _schema(self, record: Any, *, is_request: bool = False) -> Schema:
         (schema,), components = msgspec.json.schema_components([record], ref_template=REFERENCE)
+        for part in (schema, *components.values()):
+            _complete_arrays(part)
         for name, component in components.items():
             if "description" in component:  # Python 3.13 strips the indentation of docstrings
                 component["description"] = inspect.cleandoc(component["description"])
@@ -110,6 +118,16 @@ class _Builder:
                     f"two records of the HTTP API are named {name}, or one is both a request and a response"
                 )
         return schema
+
+
+def _complete_arrays(schema: Schema) -> None:
+    """Give every array `items`. JSON Schema makes that optional, but client generators require it."""
+    if schema.get("type") == "array" and "prefixItems" not in schema:
+        schema.setdefault("items", {})
+    nested = [schema.get("items"), schema.get("additionalProperties"), *schema.get("properties", {}).values()]
+    for child in (*nested, *schema.get("anyOf", ()), *schema.get("prefixItems", ())):
+        if isinstance(child, dict):
+            _complete_arrays(child)
 
 
 if __name__ == "__main__":

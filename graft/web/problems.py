@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from http import HTTPStatus
+from itertools import islice
 from typing import Final
 
 from attrs import asdict, frozen
@@ -18,7 +19,26 @@ from graft.transport.rate_limits import RATE_LIMITED
 
 PROBLEM_JSON: Final = "application/problem+json"
 MAX_DETAIL_CHARS: Final = 4096
-_SELECT_HINT: Final = re.compile(SELECT_HINT.format(r"(\S+)"))  # only its text survives a call to another member
+MAX_FIELD_ERRORS: Final = 100
+
+# The service words its hints for the command line, and only their text survives a call to another member. These
+# (pattern, replacement) pairs apply in order. Commands without a route, such as `graft deploy`, stay.
+HINTS: Final = (
+    (SELECT_HINT.format(r"(\S+)"), r"add namespace=\1 to the query string"),
+    (r"another --id", "another `run_id`"),
+    (r"`graft resolve '?([^/ ]+)/.+ --did`, or `--did-not`", r"`POST /runs/\1/resolve`"),
+    (r"`graft retry (\S+) --from ([^`]+)`", r"`POST /runs/\1/retry` and the `path` \2"),
+    (r"--from NODE", "set `path`"),
+    (r"--from ", "the `path` "),
+    (r"`graft (retry|resume|unpause|cancel) ([^` ]+)`", r"`POST /runs/\2/\1`"),
+    (r"`graft show ([^` ]+)` all steps", r"`GET /runs/\1/graph` all steps"),
+    (r"`graft show ([^` ]+)`", r"`GET /runs/\1`"),
+    (r"`graft explain ([^` ]+)`", r"`GET /runs/\1/explanation`"),
+    (r"`graft flows show ([^` ]+)`", r"`GET /flows/\1`"),
+    (r"`graft (runs|flows|inbox)`", r"`GET /\1`"),
+    (r"`graft schedule ls`", "`GET /schedules`"),
+    (r"`graft (status|resources)`", "`GET /cluster`"),
+)
 
 # (class, status, code). The first matching class wins.
 STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
@@ -49,14 +69,35 @@ HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": "1"}
 
 
 @frozen
+class FieldError:
+    """The problem with one value of a request.
+
+    Attributes:
+        field: With the code `invalid_params`, the name of a param or of an approval's field. Otherwise, the name of a
+            parameter or of a field of the body, such as `run_id` or `start.flow`.
+    """
+
+    field: str
+    detail: str
+
+
+@frozen
 class Problem:
-    """An error. `code` is a stable identifier, `detail` describes the problem, and `hint` suggests a fix."""
+    """An error.
+
+    Attributes:
+        code: A stable identifier.
+        detail: A description of the problem.
+        hint: A suggested fix.
+        errors: The values that are to blame, if they are known. A long list is truncated.
+    """
 
     title: str
     status: int
     code: str
     detail: str
     hint: str | None
+    errors: tuple[FieldError, ...]
 
 
 class HttpError(GraftError):
@@ -72,14 +113,24 @@ def not_found(message: str, *, hint: str | None = None) -> HttpError:
 
 
 def to_problem(error: GraftError) -> Problem:
+    fields = error.fields if isinstance(error, errors.UsageError) else {}
     if isinstance(error, HttpError):
         status, code = error.status, error.code
+    elif isinstance(error, errors.UnknownRun) and "path" in fields:
+        status, code = 404, "unknown_step"
     elif isinstance(error, errors.Rejected):
         status, code = REJECTIONS.get(error.reason, 503), error.reason
     else:
         status, code = next((status, code) for cls, status, code in STATUSES if isinstance(error, cls))
-    hint = error.hint and _SELECT_HINT.sub(r"add namespace=\1 to the query string", error.hint)
-    return Problem(HTTPStatus(status).phrase, status, code, error.message[:MAX_DETAIL_CHARS], hint)
+    hint = error.hint and _reword_hint(error.hint[:MAX_DETAIL_CHARS])
+    blamed = tuple(FieldError(name, text[:MAX_DETAIL_CHARS]) for name, text in islice(fields.items(), MAX_FIELD_ERRORS))
+    return Problem(HTTPStatus(status).phrase, status, code, error.message[:MAX_DETAIL_CHARS], hint, blamed)
+
+
+def _reword_hint(hint: str) -> str:
+    for pattern, replacement in HINTS:
+        hint = re.sub(pattern, replacement, hint)
+    return hint
 
 
 def problem_response(error: GraftError, headers: Mapping[str, str] | None = None) -> Response:

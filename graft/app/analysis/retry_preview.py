@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
-from graft.api.runs import RunView, StepView
+from graft.api.runs import RunView, StepView, is_in_step
 from graft.app.analysis.changes import changed_flow
 from graft.app.analysis.failures import tolerated_errors
 from graft.app.analysis.outline import (
@@ -32,7 +32,7 @@ from graft.app.analysis.outline import (
     topological_order,
 )
 from graft.app.analysis.unschedulable import is_unplaceable
-from graft.errors import RunConflict, UnknownRun
+from graft.errors import RunConflict, unknown_step
 from graft.formatting import MAX_LISTED, join_names
 from graft.plan import ACTIONS
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
@@ -103,14 +103,17 @@ async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) 
     return effect
 
 
-def reopened_scopes(view: RunView, path: str | None, effect: RetryEffect | None = None) -> Iterator[ReopenedScope]:
+def reopened_scopes(
+    view: RunView, path: str | None, effect: RetryEffect | None = None, changed: Mapping[str, bool] | None = None
+) -> Iterator[ReopenedScope]:
     """Yield every scope that a retry from `path` reopens, starting with the root.
 
-    Without an `effect`, the steps that rerun in an async flow are a lower bound.
+    Without an `effect`, the steps that rerun in an async flow are a lower bound. For `changed`, see `Migration`.
     """
     nodes, templates = run_nodes(view), {step.path: template for step, template in run_calls(view)}
     known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
     starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
+    starts |= {step: restarts or starts.get(step, False) for step, restarts in (changed or {}).items()}
     added = {addition.path: addition.plan for addition in view.added}
     waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
         (view.plan, view.plan.root, view.steps, False)
@@ -123,7 +126,7 @@ def reopened_scopes(view: RunView, path: str | None, effect: RetryEffect | None 
         rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
         if container == "loop" and not whole:
             rerun, inside = _iterations_to_rerun(steps, rerun, inside)
-        if known is not None and not whole:
+        if known is not None and not whole and (not changed or (block is not None and is_async(block))):
             rerun, inside = all_paths & known[0] | rerun & _never_started(steps), all_paths & known[1]
         scope = ReopenedScope(block, steps, rerun, inside)
         yield scope
@@ -352,6 +355,10 @@ class RetryPreview:
         generation: The generation that the run will have.
         rerun: The steps that run again, unless a condition skips them.
         kept: The steps whose results are kept.
+        removed: The nodes that an upgrade drops, with their results.
+        version: The deployed version that the retry would use, if it is a stored one.
+        run_version: The one that the run uses now, likewise.
+        current_version: The current version of the flow, if it is deployed.
     """
 
     generation: int
@@ -360,22 +367,63 @@ class RetryPreview:
     kept: list[str]
     kept_count: int
     warnings: list[str]
+    removed: list[str] = Factory(list)
+    flow: str = ""
+    version: int | None = None
+    run_version: int | None = None
+    current_version: int | None = None
 
 
-async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> RetryPreview:
-    """Preview a retry from `path`. Raises RunConflict if there is nothing to retry."""
+@frozen
+class Migration:
+    """The changes that an upgrade makes to a run before it is retried.
+
+    Attributes:
+        view: The run with the new plan, without the steps of removed nodes, and with pending steps for new ones.
+        changed: The steps that restart (True), or that contain a change (False).
+        interrupted: The nodes that start or restart if the run is unfinished.
+    """
+
+    view: RunView
+    changed: Mapping[str, bool]
+    interrupted: Sequence[str]
+    removed: Sequence[str]
+
+
+async def read_for_retry(reader: RunReader, run_id: str, path: str | None) -> RunView:
+    """Return a run that includes the step at `path`. Raises UnknownRun."""
     view = await reader.get(run_id, summarize=True)
     if path is not None and not _has_step(view, path):
         context = await reader.get(run_id, around=path, summarize=True)  # `view` omits old loop iterations
         if not _has_step(context, path):
-            raise UnknownRun(f"run {run_id} has no step {path[:200]}")
+            raise unknown_step(f"run {run_id} has no step {path[:200]}")
         steps, templates = _merge(view.steps, context.steps), view.templates + context.templates
         view = evolve(view, steps=steps, added=view.added + context.added, templates=templates)
+    return view
+
+
+async def preview_retry(
+    reader: RunReader, view: RunView, path: str | None, migration: Migration | None = None
+) -> RetryPreview:
+    """Preview a retry from `path`, possibly with an upgrade. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
+    removed = list(migration.removed[:MAX_PATHS]) if migration else []
     if view.status not in FINAL:
         parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
-        return RetryPreview(view.generation, parked[:MAX_PATHS], len(parked), [], 0, list(_warnings(view, ())))
-    scopes = list(reopened_scopes(view, path, await read_retry_effect(reader, view, path)))
+        if migration is not None:
+            gone = [*migration.interrupted, *migration.removed]
+            parked = [step for step in parked if not any(is_in_step(step, node) for node in gone)]
+            parked += migration.interrupted
+        generation, warnings = view.generation + bool(migration), [] if migration else list(_edit_warning(view))
+        return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
+    effect = await read_retry_effect(reader, view, path)
+    scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None))
+    warnings = list(_warnings(view, scopes))  # these are about what has happened, under the old plan
+    if migration is None:
+        warnings += _edit_warning(view)
+    else:
+        view = migration.view
+        scopes = list(reopened_scopes(view, path, effect, migration.changed))
     nested = {
         child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
     }
@@ -383,8 +431,8 @@ async def preview_retry(reader: RunReader, run_id: str, path: str | None) -> Ret
     retained = {step.path for scope in scopes for step in scope.kept}
     paths = [step.path for step in walk_steps(view.steps)]
     rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
-    warnings = list(_warnings(view, scopes))
-    return RetryPreview(view.generation + 1, rerun[:MAX_PATHS], len(rerun), kept[:MAX_PATHS], len(kept), warnings)
+    generation = view.generation + 1
+    return RetryPreview(generation, rerun[:MAX_PATHS], len(rerun), kept[:MAX_PATHS], len(kept), warnings, removed)
 
 
 def _has_step(view: RunView, path: str) -> bool:
@@ -413,5 +461,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
     reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
     if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
         yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."
+
+
+def _edit_warning(view: RunView) -> Iterator[str]:
     if changed_flow(view) is not None:
         yield "The flow file has changed, but a retry uses the run's existing plan. `graft upgrade` migrates the run."

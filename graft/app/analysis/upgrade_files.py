@@ -35,8 +35,13 @@ class StaleSteps:
         return {change.node: f"{change.file} has changed" for change in self.rerun}
 
 
-async def stale_steps(source: RunReader, run: RunView, plan: Plan, base: Path, keep: Sequence[str]) -> StaleSteps:
-    """Find the steps that the plans alone would keep, although their files have changed."""
+async def stale_steps(
+    source: RunReader, run: RunView, plan: Plan, base: Path, keep: Sequence[str], *, may_import: bool = True
+) -> StaleSteps:
+    """Find the steps that the plans alone would keep, although their files have changed.
+
+    Without `may_import`, no annotation is read, so a result that may be a Decimal is rejected more often.
+    """
 
     def retained(changes: Sequence[FileChange], reasons: dict[str, str]) -> list[FileChange]:
         reused_paths = {
@@ -51,7 +56,10 @@ async def stale_steps(source: RunReader, run: RunView, plan: Plan, base: Path, k
         for fate in upgrade_effects(run, plan, keep, {})
         if fate.kind == "keep" and not _is_in(fate.path, keep)
     ]
-    await check_reused_types(source, run, plan, base, reused, "--keep {node}")
+    if may_import:
+        await check_reused_types(source, run, plan, base, reused, "--keep {node}")
+    else:
+        await check_reused_types(source, run, plan, None, reused, "use `graft upgrade`, which reads annotations")
     changes = retained(await changed_files(source, run, base, (node.name for node in run.plan.root.nodes)), {})
     rerun = [change for change in changes if _can_rerun(run, base, change)]
     return StaleSteps(rerun, retained(changes, StaleSteps(rerun, ()).reasons))

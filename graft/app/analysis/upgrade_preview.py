@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.api.json_records import walk_steps
-from graft.app.analysis.outline import plan_path, topological_order
-from graft.app.analysis.retry_preview import undone_steps
+from graft.api.runs import StepView
+from graft.app.analysis.outline import plan_nodes, plan_path, topological_order
+from graft.app.analysis.retry_preview import Migration, undone_steps
 from graft.errors import RunConflict
 from graft.plan.calls import is_function
-from graft.plan.migration import NodeChange, compare_plans, nodes_of, short_hash
+from graft.plan.migration import NodeChange, align_plan, compare_plans, nodes_of, short_hash
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL
 
@@ -60,6 +61,31 @@ def upgrade_effects(
     changes = {change.path: change for change in compare_plans(view.plan, plan, keep, stale or ())}
     yield from _UpgradePlanner(view, plan, changes, stale or {}).plan_block(plan.root, "")
     yield from (NodeEffect(path, "gone") for path, change in changes.items() if change.fate == "gone")
+
+
+def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str]) -> Migration:
+    """Apply a new plan to the view of a run, so that the rules of a retry predict the upgrade step by step."""
+    plan = align_plan(view.plan, flow)
+    changes = {change.path: change for change in compare_plans(view.plan, plan, (), stale)}
+    nodes, changed = plan_nodes(plan), dict[str, bool]()
+    added = [path for path, change in changes.items() if change.fate == "new"]
+
+    def migrate(steps: tuple[StepView, ...], parent: str) -> Iterator[StepView]:
+        for step in steps:
+            change = None if step.call or undone_path(step.path) else changes.get(plan_path(step.path))
+            if change is None or (change.fate == "same" and not change.is_inside):
+                yield step
+            elif change.fate != "gone":
+                restarts = changed[step.path] = change.fate != "same" or not step.children
+                yield evolve(step, children=() if restarts else tuple(migrate(step.children, step.path)))
+        if not any(step.path.startswith(f"{parent}[") for step in steps):  # the items of a map are not nodes
+            for node in (nodes[path] for path in added if path.rpartition("/")[0] == plan_path(parent)):
+                yield StepView(f"{parent}/{node.name}" if parent else node.name, node.name, node.kind, "pending")
+
+    migrated = evolve(view, plan=plan, steps=tuple(migrate(view.steps, "")))
+    effects = list(upgrade_effects(view, plan, (), stale))
+    interrupted = [effect.path for effect in effects if effect.kind in ("rerun", "new")]
+    return Migration(migrated, changed, interrupted, [effect.path for effect in effects if effect.kind == "gone"])
 
 
 def describe_effects(effects: Sequence[NodeEffect]) -> Iterator[str]:

@@ -9,15 +9,17 @@ import trio
 from attrs import Factory, frozen
 from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from graft.errors import GraftError, Rejected
 from graft.observability.audit import Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.transport.rate_limits import RateLimiter
 from graft.web.auth.access import Access, Identity, bearer_token, matches_secret
+from graft.web.auth.expired_links import LINK_EXPIRED, NEW_LINK_HINT, expired_link_page
 from graft.web.auth.origins import SAFE_METHODS
 from graft.web.backend import Caller
-from graft.web.problems import HttpError, not_found, problem_response
+from graft.web.problems import HttpError, problem_response
 
 # Keys that the gate adds to the ASGI scope.
 GATE: Final = "graft.gate"
@@ -71,7 +73,7 @@ class Gate:
         except GraftError as error:
             if isinstance(error, HttpError) and error.status != 404:
                 self.record_denial(request, error.code, error.message)
-            await problem_response(error)(scope, receive, send)
+            await _refusal(request, error)(scope, receive, send)
             return
         if identity is not None and request.method == "GET":
             await self._serve_while_valid(request, receive, send)
@@ -101,7 +103,7 @@ class Gate:
         self.access.origins.check_origin(request)
         path = request.scope["path"]
         if (root := self.access.root_path(path)) is None:
-            raise not_found("page not found", hint="use the full URL that `graft ui` printed")
+            raise HttpError(404, LINK_EXPIRED, "this link has expired or is incomplete", hint=NEW_LINK_HINT)
         request.scope["root_path"] = root
         if not path.startswith(f"{root}/api/"):
             return None
@@ -128,6 +130,13 @@ class Gate:
 
         with trio.CancelScope() as response:
             await self.app(request.scope, receive, checked_send)
+
+
+def _refusal(request: Request, error: GraftError) -> Response:
+    """Return a page to a browser that follows an old link, and otherwise a problem."""
+    is_expired = isinstance(error, HttpError) and error.code == LINK_EXPIRED
+    is_navigation = "text/html" in request.headers.get("accept", "")
+    return expired_link_page() if is_expired and is_navigation else problem_response(error)
 
 
 def _check_csrf(request: Request, identity: Identity) -> None:

@@ -9,10 +9,12 @@ from msgspec import Meta
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, ScheduleView, TriggerView, VersionView
-from graft.api.params import ParamView, param_view
+from graft.api.params import ParamView, RunParams, param_view, reusable_params
 from graft.api.protocol import RunReader, Service
 from graft.app.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.app.analysis.health import KnownFlow, known_flow, known_flows
+from graft.app.file_diffs import FileDiff, diff_file
+from graft.errors import UnknownFlow
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, run_row
 from graft.web.routing import Route
 
@@ -114,6 +116,21 @@ async def get_flow_changes(reader: RunReader, name: str, version: Version = 0, a
     return VersionChanges(new.number, against, tuple(await version_changes(reader, old.content, new.content)))
 
 
+async def get_file_diff(
+    reader: RunReader, name: str, path: Annotated[str, Meta(min_length=1)], version: Version = 0, against: Version = 0
+) -> FileDiff:
+    """Compare a deployed file line by line. The versions default as for the flow's changes."""
+    new = await reader.deployment(name, version)
+    if not (against := against or new.predecessor):
+        raise UnknownFlow(f"version {new.number} of {name} has no stored predecessor", hint="set `against`")
+    return await diff_file(reader, await reader.deployment(name, against), new, path)
+
+
+async def get_run_params(reader: RunReader, run_id: str) -> RunParams:
+    """Return the params with which to start a run again. Secret and very large ones are left out."""
+    return reusable_params(await reader.get(run_id, brief=True, summarize=True))
+
+
 async def start_flow(service: Service, name: str, body: StartFlowRequest, request_id: str) -> StartedRun:
     """Start a run of a deployed flow."""
     run_id = body.run_id or (f"{name}-{request_id}" if request_id else None)
@@ -138,6 +155,8 @@ ROUTES = (
     Route("GET", "/flows/{name}", get_flow, "Workflows/Deployment"),
     Route("GET", "/flows/{name}/source", get_flow_source, "Workflows/File"),
     Route("GET", "/flows/{name}/changes", get_flow_changes, "Workflows/Deployment"),
+    Route("GET", "/flows/{name}/diff", get_file_diff, "Workflows/File"),
+    Route("GET", "/runs/{run_id}/params", get_run_params, "Workflows/Get"),
     Route("POST", "/flows/{name}/runs", start_flow, "Workflows/Start", status=201),
     Route("POST", "/flows/{name}/rollback", roll_back_flow, "Workflows/ActivateVersion"),
     Route("DELETE", "/flows/{name}", remove_flow, "Workflows/RemoveDeployment"),

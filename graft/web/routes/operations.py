@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -12,10 +12,9 @@ from msgspec import Meta
 
 from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
-from graft.api.protocol import RunReader, Service
-from graft.app.analysis.retry_preview import RetryPreview, preview_retry
+from graft.api.protocol import Service
+from graft.engine.scheduler.admission import KEY_HELD
 from graft.errors import GraftError
-from graft.statuses import FINAL, MANUAL
 from graft.web.problems import Problem, to_problem
 from graft.web.records import ReasonRequest, StartIfAbsent
 from graft.web.routing import Route
@@ -81,10 +80,15 @@ class BulkRequest:
 
 @frozen
 class BulkFailure:
-    """A run for which a bulk operation failed."""
+    """A run for which a bulk operation failed.
+
+    Attributes:
+        is_blocked: True if its schedule, backfill or flow allows no further run at the moment. Repeat the retry later.
+    """
 
     run_id: str
     error: Problem
+    is_blocked: bool
 
 
 @frozen
@@ -115,20 +119,6 @@ async def resume_run(service: Service, run_id: str) -> None:
     await service.submit(operations.Resume(run_id))
 
 
-async def get_retry_preview(reader: RunReader, run_id: str, path: StepPath | None = None) -> RetryPreview:
-    """Show which steps a retry, or a rerun from `path`, would run again."""
-    return await preview_retry(reader, run_id, path)
-
-
-async def retry_run(service: Service, run_id: str, body: TargetRequest) -> None:
-    """Retry the unsuccessful steps of a run. With `path`, also rerun that step and those that depend on it."""
-    run = await service.summary(run_id)
-    if run.status not in FINAL and run.paused not in ("", MANUAL):
-        await preview_retry(service, run_id, body.path)  # resume it only if there is something to retry
-        await service.submit(operations.Resume(run_id))
-    await service.submit(operations.Retry(run_id, body.path, body.reason))
-
-
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
     """Record whether an uncertain step took effect."""
     result = "" if body.result is None else msgspec.json.encode(body.result).decode()
@@ -156,33 +146,27 @@ async def signal_run(service: Service, run_id: str, body: SignalRequest, request
 
 async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
     """Cancel several runs."""
-    return await _for_each_run(cancel_run, service, body)
+    request = TargetRequest(reason=body.reason)
+    return await for_each_run(body.run_ids, lambda run_id: cancel_run(service, run_id, request))
 
 
-async def retry_runs(service: Service, body: BulkRequest) -> BulkResult:
-    """Retry several runs."""
-    return await _for_each_run(retry_run, service, body)
-
-
-async def _for_each_run(
-    operation: Callable[[Service, str, TargetRequest], Awaitable[None]], service: Service, body: BulkRequest
-) -> BulkResult:
-    run_ids = list(dict.fromkeys(body.run_ids))
-    remaining, problems = iter(run_ids), dict[str, Problem]()
+async def for_each_run(run_ids: Iterable[str], operation: Callable[[str], Awaitable[None]]) -> BulkResult:
+    run_ids = list(dict.fromkeys(run_ids))
+    remaining, failures = iter(run_ids), dict[str, BulkFailure]()
 
     async def work() -> None:
         for run_id in remaining:
             try:
-                await operation(service, run_id, TargetRequest(reason=body.reason))
+                await operation(run_id)
             except GraftError as error:
-                problems[run_id] = to_problem(error)
+                failures[run_id] = BulkFailure(run_id, to_problem(error), error.message.endswith(KEY_HELD))
 
     async with trio.open_nursery() as nursery:
         for _ in range(BULK_CONCURRENCY):
             nursery.start_soon(work)
     return BulkResult(
-        [run_id for run_id in run_ids if run_id not in problems],
-        [BulkFailure(run_id, problems[run_id]) for run_id in run_ids if run_id in problems],
+        [run_id for run_id in run_ids if run_id not in failures],
+        [failures[run_id] for run_id in run_ids if run_id in failures],
     )
 
 
@@ -191,12 +175,9 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/pause", pause_run, ACT),
     Route("POST", "/runs/{run_id}/unpause", unpause_run, ACT),
     Route("POST", "/runs/{run_id}/resume", resume_run, ACT),
-    Route("GET", "/runs/{run_id}/retry-preview", get_retry_preview, "Workflows/Get"),
-    Route("POST", "/runs/{run_id}/retry", retry_run, ACT),
     Route("POST", "/runs/{run_id}/resolve", resolve_step, ACT),
     Route("POST", "/runs/{run_id}/approve", approve_step, ACT),
     Route("POST", "/runs/{run_id}/reject", reject_step, ACT),
     Route("POST", "/runs/{run_id}/signal", signal_run, ACT),
     Route("POST", "/bulk/cancel", cancel_runs, ACT),
-    Route("POST", "/bulk/retry", retry_runs, ACT),
 )

@@ -20,12 +20,11 @@ from graft.app.recovery import (
     check_upgrade,
     find_stale_steps,
     preview_resolution,
-    preview_retry,
     preview_upgrade,
     resolve_step,
-    retry_run,
     upgrade_run,
 )
+from graft.app.retries import prepare_retry, submit_retry
 from graft.app.runs import choose_run_to_resume, describe_resume, last_event, resolve_run_id
 from graft.cli.options.common import SingleUseOption, outside_option, reason_option
 from graft.cli.options.location import location_options
@@ -110,6 +109,7 @@ async def _preview(source: RunReader, run: str | None) -> list[str]:
     help="Rerun NODE (a path) and everything downstream of it.",
 )
 @click.option("--failed", is_flag=True, help="Rerun the steps that did not succeed (the default).")
+@click.option("--upgrade", is_flag=True, help="Use the current deployed version of the run's flow.")
 @reason_option()
 @continuing_options
 @verbosity_options
@@ -119,6 +119,7 @@ def retry(
     step: str | None,
     from_node: str | None,
     failed: bool,
+    upgrade: bool,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -129,8 +130,8 @@ def retry(
     """Rerun the steps of RUN that did not succeed, and wait for it to finish. Successful steps are kept.
 
     RUN is an id, an id prefix or `last`. `RUN STEP` and `RUN/STEP` are short for `RUN --from STEP`. In an unfinished
-    run, only steps that gave up can be retried. The run keeps its plan; use `graft upgrade` to change it. Exit codes
-    and Ctrl-C work as in `graft run`.
+    run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft upgrade`
+    moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
     """
     if from_node is not None and failed:
         raise UsageError("--from and --failed are mutually exclusive")
@@ -140,9 +141,10 @@ def retry(
         if from_node is not None or failed:
             raise UsageError(f"the step is already given as {step}", hint="omit --from and --failed")
         from_node = step
+    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags)
     with Interrupts() as interrupts:
         if plan_only:
-            for line in read(location, lambda source: preview_retry(source, run, from_node)):
+            for line in read(location, prepare).description:
                 note(line)
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
@@ -152,11 +154,11 @@ def retry(
         async def body(engine: Service) -> int:
             since: int | None = None
             if not opened:
-                run_id = await resolve_run_id(engine, run)
-                verbosity.announce(await preview_retry(engine, run_id, from_node))
-                since = await last_event(engine, run_id)
-                await retry_run(engine, run_id, from_node, reason)
-                opened.append(run_id)
+                prepared = await prepare(engine)
+                verbosity.announce(prepared.description)
+                since = await last_event(engine, prepared.run_id)
+                await submit_retry(engine, prepared.run_id, prepared.path, reason, prepared.target)
+                opened.append(prepared.run_id)
             else:
                 await resume_if_interrupted(engine, opened[0])
             return await attach_to_run(

@@ -1,6 +1,7 @@
 import { SearchX } from "lucide-react";
-import { lazy } from "react";
+import { lazy, useEffect } from "react";
 import { BrowserRouter, Link, Route, Routes } from "react-router";
+import { linkExpired } from "./api/client";
 import { ClusterPage } from "./cluster/ClusterPage";
 import { Card, Empty, Page } from "./components";
 import { FlowPage } from "./flows/FlowPage";
@@ -14,6 +15,7 @@ import { RunsPage } from "./runs/RunsPage";
 
 // The graph libraries are a third of the bundle, and only this page needs them.
 const RunPage = lazy(async () => ({ default: (await import("./run/RunPage")).RunPage }));
+const ReferencePage = lazy(async () => ({ default: (await import("./reference/ReferencePage")).ReferencePage }));
 
 function NotFoundPage() {
   return (
@@ -34,6 +36,11 @@ function NotFoundPage() {
 }
 
 export function Router() {
+  // The server explains it, on the same page that a bookmark gets.
+  const hasExpired = linkExpired.useValue();
+  useEffect(() => {
+    if (hasExpired) location.reload();
+  }, [hasExpired]);
   return (
     <BrowserRouter basename={PREFIX + (NAMESPACE_PATH || "/")} useTransitions={false}>
       <Routes>
@@ -46,6 +53,7 @@ export function Router() {
           <Route path="cluster" element={<ClusterPage />} />
           <Route path="run/:id/*" element={<RunPage />} />
           <Route path="inbox" element={<InboxPage />} />
+          <Route path="reference" element={<ReferencePage />} />
           <Route path="*" element={<NotFoundPage />} />
         </Route>
       </Routes>

@@ -5,7 +5,7 @@ import { useState } from "react";
 import { parseJson } from "../lib/json";
 import { createStore } from "../lib/store";
 import { PREFIX, withNamespace } from "../lib/urls";
-import { ApiError } from "./errors";
+import { ApiError, valueControl } from "./errors";
 import type { components, paths } from "./schema";
 
 export type Schemas = components["schemas"];
@@ -13,6 +13,9 @@ export type Schemas = components["schemas"];
 const READ_TIMEOUT_MS = 30_000;
 
 export const csrfToken = createStore("");
+
+/** True once `graft ui` has restarted, which invalidates this page's address. */
+export const linkExpired = createStore(false);
 
 async function send(request: Request): Promise<Response> {
   const signals = [request.signal];
@@ -40,15 +43,21 @@ export const api = createClient<paths>({
   querySerializer: (query) => serializeQuery(withNamespace(query)),
 });
 
+/** Return a problem as text. A hint that names a route is for programs, and is left out. */
+export const describeProblem = ({ detail, hint }: Partial<Schemas["Problem"]>) =>
+  [detail, !/`(GET|POST) \//.test(hint ?? "") && hint].filter(Boolean).join("\n");
+
 /** Return the body of a successful response, or throw its problem as an ApiError. */
 export async function unwrap<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
   const { data, error, response } = await call;
   if (response.ok) return data as T;
-  const problem = error as Partial<Schemas["Problem"]> | undefined;
+  const problem = (error ?? {}) as Partial<Schemas["Problem"]>; // a proxy may respond with anything
+  if (problem.code === "link_expired") linkExpired.set(true);
+  const control = (field: string) => (problem.code === "invalid_params" ? valueControl(field) : field);
   throw new ApiError(
     response.status,
-    [problem?.detail, problem?.hint].filter(Boolean).join("\n") ||
-      `The server responded with status ${response.status}.`,
+    describeProblem(problem) || `The server responded with status ${response.status}.`,
+    new Map(problem.errors?.map(({ field, detail }) => [control(field), detail])),
   );
 }
 

@@ -1,10 +1,24 @@
+/** An error that a form can show at its controls. `fields` has the problem with each, by the control's `name`. */
+export class FormError extends Error {
+  constructor(
+    message: string,
+    readonly fields: ReadonlyMap<string, string> = new Map(),
+  ) {
+    super(message);
+  }
+}
+
+/** Return the `name` of the control for a param or an approval's field. Others are named as in the request. */
+export const valueControl = (name: string) => `value.${name}`;
+
 /** A failed request. `status` is 0 if no response arrived. */
-export class ApiError extends Error {
+export class ApiError extends FormError {
   constructor(
     readonly status: number,
     message: string,
+    fields?: ReadonlyMap<string, string>,
   ) {
-    super(message);
+    super(message, fields);
   }
 }
 

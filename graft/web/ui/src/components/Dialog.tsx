@@ -1,8 +1,10 @@
 import { useMutation } from "@tanstack/react-query";
 import { X } from "lucide-react";
-import { type ReactNode, useId, useLayoutEffect, useRef } from "react";
+import { type ReactNode, useEffect, useId, useLayoutEffect, useRef, useState } from "react";
 import { createPortal } from "react-dom";
+import { FormError } from "../api/errors";
 import { Button } from "./Button";
+import { FieldErrors } from "./Field";
 import { Notice } from "./States";
 import { toast } from "./Toasts";
 
@@ -47,7 +49,9 @@ interface ActionProps<T> extends DialogProps {
   onDone?: (result: T) => void;
 }
 
-/** A form in a dialog. It closes when `action` succeeds, and otherwise shows the error and keeps the input. */
+const NO_FIELDS: ReadonlyMap<string, string> = new Map();
+
+/** A form in a dialog. It closes when `action` succeeds, and otherwise keeps the input and scrolls to the error. */
 export function ActionDialog<T>({
   title,
   confirm,
@@ -60,11 +64,27 @@ export function ActionDialog<T>({
   children,
 }: ActionProps<T>) {
   const form = useRef<HTMLFormElement>(null);
+  /** The last failure. It has a `message` unless the form's controls show all of it. */
+  const [failure, setFailure] = useState<{ message?: string; fields: ReadonlyMap<string, string> }>();
+  const [edited, setEdited] = useState<readonly string[]>([]);
+  const fieldErrors = new Map([...(failure?.fields ?? [])].filter(([name]) => !edited.includes(name)));
+  useEffect(() => {
+    const invalid = form.current?.querySelector<HTMLElement>("[aria-invalid=true]");
+    invalid?.focus({ preventScroll: true });
+    (invalid?.parentElement ?? form.current?.querySelector(".form-error"))?.scrollIntoView({ block: "nearest" });
+  }, [failure]);
   const mutation = useMutation({
     mutationFn: action,
+    onMutate() {
+      setFailure(undefined);
+      setEdited([]);
+    },
     onError(error) {
       // The dialog may be gone, for example because another user answered the approval first.
       if (!form.current) toast(error.message, "danger");
+      const fields = error instanceof FormError ? error.fields : NO_FIELDS;
+      const isShown = fields.size > 0 && [...fields.keys()].every((name) => form.current?.elements.namedItem(name));
+      setFailure({ message: isShown ? undefined : error.message, fields });
     },
     onSuccess(result) {
       if (success) toast(success);
@@ -77,13 +97,18 @@ export function ActionDialog<T>({
       <form
         ref={form}
         className="stack"
+        onChange={({ target }) => failure && setEdited([...edited, target.name])}
         onSubmit={(event) => {
           event.preventDefault();
           mutation.mutate(new FormData(event.currentTarget));
         }}
       >
-        {children}
-        {mutation.error && <Notice tone="danger">{mutation.error.message}</Notice>}
+        <FieldErrors value={fieldErrors}>{children}</FieldErrors>
+        {failure?.message && (
+          <div className="form-error">
+            <Notice tone="danger">{failure.message}</Notice>
+          </div>
+        )}
         <div className="dialog-footer row">
           <Button onClick={onClose}>Back</Button>
           <Button type="submit" variant={danger ? "danger" : "primary"} busy={mutation.isPending} disabled={disabled}>

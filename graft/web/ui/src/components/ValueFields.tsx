@@ -1,10 +1,14 @@
 /** Form fields generated from param declarations. The server converts and validates what they submit. */
 
 import type { Schemas } from "../api/client";
+import { FormError, valueControl } from "../api/errors";
 import { asText, parseJson } from "../lib/json";
 import { Field } from "./Field";
 
 export type ValueSpec = Schemas["ParamView"];
+
+/** Values to fill in instead of the defaults. */
+type Values = ReadonlyMap<string, unknown>;
 
 /** The types that the server parses from text, with a sample of each. All others are entered as JSON. */
 const TEXT_TYPES: Record<string, string> = {
@@ -17,22 +21,26 @@ const TEXT_TYPES: Record<string, string> = {
   bytes: "10MiB",
 };
 
-const inputName = (spec: ValueSpec) => `value.${spec.name}`;
 const choicesOf = (spec: ValueSpec) =>
   spec.choices.length ? spec.choices : spec.kind === "bool" ? [true, false] : undefined;
 const isText = (spec: ValueSpec) => !choicesOf(spec) && spec.kind in TEXT_TYPES;
 
-function initialText(spec: ValueSpec): string {
-  if (spec.default === null) return "";
-  return isText(spec) ? asText(spec.default) : JSON.stringify(spec.default);
+/** Return a value as its control holds it. */
+function toText(spec: ValueSpec, value: unknown): string {
+  if (value === null) return "";
+  return isText(spec) ? asText(value).replace(/\r\n?/g, "\n") : JSON.stringify(value);
 }
 
-function control(spec: ValueSpec) {
+function control(spec: ValueSpec, given: unknown) {
   const type = spec.kind;
-  const initial = initialText(spec);
+  const initial = toText(spec, given === undefined ? spec.default : given);
   const clearable = type === "string" || spec.nullable;
-  const common = { name: inputName(spec), defaultValue: initial, required: spec.required || (!!initial && !clearable) };
-  const choices = choicesOf(spec);
+  const required = (spec.required && given !== "" && given !== null) || (spec.default !== null && !clearable);
+  const common = { name: valueControl(spec.name), defaultValue: initial, required };
+  let choices = choicesOf(spec);
+  // Otherwise the browser would silently replace a value that the flow no longer allows.
+  if (choices && initial && given !== undefined && !choices.some((choice) => JSON.stringify(choice) === initial))
+    choices = [given, ...choices];
   if (choices)
     return (
       <select {...common}>
@@ -52,12 +60,12 @@ function control(spec: ValueSpec) {
   return <input {...common} type={type === "date" ? "date" : "text"} placeholder={TEXT_TYPES[type]} />;
 }
 
-export function ValueFields({ specs }: { specs: readonly ValueSpec[] }) {
+export function ValueFields({ specs, values }: { specs: readonly ValueSpec[]; values?: Values }) {
   return specs.map((spec) => {
     const note = [!choicesOf(spec) && spec.type, spec.required && "required"].filter(Boolean).join(" · ");
     return (
       <Field key={spec.name} label={spec.name} note={note} hint={spec.doc}>
-        {control(spec)}
+        {control(spec, values?.get(spec.name))}
       </Field>
     );
   });
@@ -65,19 +73,23 @@ export function ValueFields({ specs }: { specs: readonly ValueSpec[] }) {
 
 function readValue(spec: ValueSpec, text: string): unknown {
   if (!text && spec.nullable) return null;
-  try {
-    return isText(spec) ? text : parseJson(text);
-  } catch {
-    throw new Error(`${spec.name}: expected ${spec.type} as JSON. Strings need double quotes.`);
-  }
+  return isText(spec) ? text : parseJson(text);
 }
 
-/** Return the values that differ from their defaults. */
-export function readValues(specs: readonly ValueSpec[], form: FormData): Record<string, unknown> {
-  return Object.fromEntries(
-    specs.flatMap((spec) => {
-      const text = String(form.get(inputName(spec)) ?? "");
-      return text === initialText(spec) ? [] : [[spec.name, readValue(spec, text)]];
-    }),
-  );
+/** Return the values that differ from their defaults. Those of `values` that were not edited are returned exactly. */
+export function readValues(specs: readonly ValueSpec[], form: FormData, values?: Values): Record<string, unknown> {
+  const entries: [string, unknown][] = [];
+  const errors = new Map<string, string>();
+  for (const spec of specs) {
+    const text = String(form.get(valueControl(spec.name)) ?? "");
+    const given = values?.get(spec.name);
+    try {
+      if (given !== undefined && text === toText(spec, given)) entries.push([spec.name, given]);
+      else if (text !== toText(spec, spec.default)) entries.push([spec.name, readValue(spec, text)]);
+    } catch {
+      errors.set(valueControl(spec.name), `expected ${spec.type} as JSON. Strings need double quotes.`);
+    }
+  }
+  if (errors.size) throw new FormError("Some values are not valid JSON.", errors);
+  return Object.fromEntries(entries);
 }

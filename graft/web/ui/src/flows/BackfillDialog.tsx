@@ -51,6 +51,7 @@ export function BackfillDialog({
   const dateInput = (bound: keyof typeof range) => (
     <input
       type="date"
+      name={bound}
       required
       value={range[bound]}
       onChange={(event) => setRange({ ...range, [bound]: event.target.value })}
@@ -66,7 +67,8 @@ export function BackfillDialog({
       onClose={onClose}
     >
       <p className="muted">
-        Runs each scheduled time in the range that has no run yet. Dates are inclusive, in {tz || "UTC"}.
+        Runs each scheduled time in the range that has no run yet. Dates are inclusive, in {tz || "UTC"}. To repeat one
+        that failed, retry its run.
       </p>
       <div className="backfill-range">
         <Field label="From">{dateInput("start")}</Field>

@@ -1,23 +1,44 @@
+import { useQuery } from "@tanstack/react-query";
 import { useNavigate } from "react-router";
-import { api, unwrap, useIdempotencyKey } from "../api/client";
-import { ActionDialog, Async, Dialog, Field, readValues, ValueFields } from "../components";
+import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
+import { ActionDialog, Async, Dialog, Field, Notice, readValues, ValueFields, type ValueSpec } from "../components";
 import { runUrl } from "../lib/urls";
+import { forRun } from "../run/resources";
 import { useFlow } from "./queries";
 
-export function StartDialog({ name, onClose }: { name: string; onClose: () => void }) {
+/** Split an earlier run's params into those that the form can take, and the names of the others. */
+function splitParams(specs: readonly ValueSpec[], earlier: Schemas["RunParams"] | undefined) {
+  const fits = (name: string) => specs.some((spec) => spec.name === name && !spec.secret);
+  const entries = Object.entries(earlier?.values ?? {});
+  return {
+    values: new Map(entries.filter(([name]) => fits(name))),
+    omitted: [...(earlier?.omitted ?? []), ...entries.map(([name]) => name).filter((name) => !fits(name))],
+  };
+}
+
+/** Start the current version of a flow. With `like`, the form has the params of that run. */
+export function StartDialog({ name, like, onClose }: { name: string; like?: string; onClose: () => void }) {
   const flow = useFlow(name);
+  const earlier = useQuery({
+    queryKey: ["params", like],
+    enabled: !!like,
+    staleTime: "static",
+    gcTime: 0,
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/params", forRun(like!))),
+  });
   const navigate = useNavigate();
   const headers = useIdempotencyKey();
-  const title = `Start ${name}`;
-  if (!flow.data)
+  const title = like ? `Run ${name} again` : `Start ${name}`;
+  if (!flow.data || (like && !earlier.data))
     return (
       <Dialog title={title} onClose={onClose}>
-        <Async query={flow}>{() => null}</Async>
+        <Async<unknown> query={flow.data ? earlier : flow}>{() => null}</Async>
       </Dialog>
     );
-  const specs = flow.data.params;
+  const { params: specs, deployment } = flow.data;
+  const { values, omitted } = splitParams(specs, earlier.data);
   function start(form: FormData) {
-    const body = { params: readValues(specs, form), run_id: String(form.get("id")).trim() || null };
+    const body = { params: readValues(specs, form, values), run_id: String(form.get("run_id")).trim() || null };
     return unwrap(api.POST("/api/v1/flows/{name}/runs", { params: { path: { name } }, headers, body }));
   }
   return (
@@ -28,9 +49,20 @@ export function StartDialog({ name, onClose }: { name: string; onClose: () => vo
       onDone={(run) => navigate(runUrl(run.run_id))}
       onClose={onClose}
     >
-      <ValueFields specs={specs} />
+      {like && deployment && (
+        <p className="muted">
+          Starts a new run of v{deployment.version}
+          {values.size > 0 && `, with the params of ${like}`}.
+        </p>
+      )}
+      {omitted.length > 0 && (
+        <Notice tone="warning">
+          Not copied: <code>{omitted.join(", ")}</code>. Secret, very large and removed params never are.
+        </Notice>
+      )}
+      <ValueFields specs={specs} values={values} />
       <Field label="Run id" note="optional">
-        <input name="id" placeholder="Generated" autoComplete="off" />
+        <input name="run_id" placeholder="Generated" autoComplete="off" />
       </Field>
     </ActionDialog>
   );

@@ -1,26 +1,45 @@
 import { useQuery } from "@tanstack/react-query";
 import { Undo2 } from "lucide-react";
+import { useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
-import { ActionDialog, Async, Badge, Card, DialogButton, Field, Table, Time } from "../components";
+import { ActionDialog, Async, Badge, Button, Card, DialogButton, Field, Table, Time } from "../components";
 import { humanize } from "../lib/format";
 import { useQueryParam } from "../lib/search";
 import { flowUrl } from "../lib/urls";
+import { FileDiff } from "./FileDiff";
 import type { Flow } from "./queries";
 
 const CHANGE_TONES = { added: "success", removed: "danger", changed: "active" } as const;
+const OPEN_DIFFS = 5; // the others load on demand
+
+export const changesUrl = (name: string, version: number, against: number) =>
+  `${flowUrl(name)}/versions?version=${version}&against=${against}`;
 
 export function VersionBadge({ deployment }: Pick<Flow, "deployment">) {
   return <Badge>{deployment ? `v${deployment.version}` : "Not deployed"}</Badge>;
 }
 
-function Change({ change }: { change: Schemas["VersionChange"] }) {
+interface ChangeProps extends Required<Comparison> {
+  change: Schemas["VersionChange"];
+  startsOpen: boolean;
+}
+
+function Change({ change, startsOpen, ...comparison }: ChangeProps) {
+  const [open, setOpen] = useState(startsOpen);
+  const isFile = change.subject === "file";
   return (
     <div className="field">
       <div className="row">
         <Badge tone={CHANGE_TONES[change.change]}>{humanize(change.change)}</Badge>
-        {change.subject} <strong>{change.name}</strong>
+        {change.subject} <strong className="grow truncate">{change.name}</strong>
+        {isFile && (
+          <Button small variant="ghost" aria-expanded={open} onClick={() => setOpen(!open)}>
+            {open ? "Hide diff" : "Show diff"}
+          </Button>
+        )}
       </div>
+      {isFile && open && <FileDiff {...comparison} path={change.name} />}
       {change.fields?.map(({ key: name, old: before, new: after }) => (
         <div key={name} className="diff mono">
           {before && (
@@ -53,15 +72,18 @@ function Changes({ name, version, against }: Comparison) {
   });
   return (
     <Async query={query}>
-      {({ items, against }) =>
-        items.length ? (
-          items.map((change, index) => <Change key={index} change={change} />)
-        ) : (
-          <p className="muted">
-            {against ? `No differences from v${against}.` : "There is no earlier version to compare with."}
-          </p>
-        )
-      }
+      {({ items, against }) => {
+        if (!against) return <p className="muted">There is no earlier version to compare with.</p>;
+        if (!items.length) return <p className="muted">No differences from v{against}.</p>;
+        const open = items.filter(({ subject }) => subject === "file").slice(0, OPEN_DIFFS);
+        return items.map((change, index) => (
+          <Change
+            key={`${version} ${against} ${index}`}
+            {...{ name, version, against, change }}
+            startsOpen={open.includes(change)}
+          />
+        ));
+      }}
     </Async>
   );
 }
@@ -102,10 +124,27 @@ function RollbackButton({ name, version, against = 0 }: Comparison) {
 
 export function Versions({ flow: { name, versions }, current }: { flow: Flow; current: number }) {
   const shown = Number(useQueryParam("version")[0]) || current;
+  const [chosen, setChosen] = useQueryParam("against");
+  const others = versions.filter(({ number }) => number !== shown);
+  const replaced = versions.find(({ number }) => number === shown)?.replaced;
+  const against = Number(chosen) || others.find(({ number }) => number === replaced)?.number;
+  const picker = others.length > 0 && (
+    <label className="row muted">
+      Compared with
+      <select value={against ?? ""} onChange={(event) => setChosen(event.target.value)}>
+        {!against && <option value="">Choose…</option>}
+        {others.map(({ number }) => (
+          <option key={number} value={number}>
+            v{number}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
   return (
     <>
-      <Card title={`Changes in v${shown}`}>
-        <Changes name={name} version={shown} />
+      <Card title={`Changes in v${shown}`} actions={picker}>
+        <Changes name={name} version={shown} against={against} />
       </Card>
       <Card flush>
         <Table

@@ -1,4 +1,4 @@
-import { Inbox, LayoutDashboard, ListChecks, Server, Workflow } from "lucide-react";
+import { Braces, Inbox, LayoutDashboard, ListChecks, Server, Workflow } from "lucide-react";
 
 /** The top-level pages. `g` followed by `key` opens one, and `paths` matches the pages that belong to it. */
 export const SECTIONS = [
@@ -7,4 +7,5 @@ export const SECTIONS = [
   { label: "Runs", to: "/runs", key: "r", icon: ListChecks, paths: /^\/run/ },
   { label: "Inbox", to: "/inbox", key: "i", icon: Inbox, paths: /^\/inbox/ },
   { label: "Cluster", to: "/cluster", key: "c", icon: Server, paths: /^\/cluster/ },
+  { label: "API", to: "/reference", key: "a", icon: Braces, paths: /^\/reference/ },
 ];

@@ -1,6 +1,7 @@
 import type { ComponentType } from "react";
 import { Link } from "react-router";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
+import { changesUrl } from "../flows/Versions";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
 import { formatCost, formatDuration } from "../lib/format";
 import { flowUrl, runUrl } from "../lib/urls";
@@ -29,6 +30,27 @@ const COMPONENTS: Record<(typeof VIEWS)[number]["id"], ComponentType<{ run: Run 
   details: DetailsView,
 };
 
+function Version({ run: { name, version, current_version: current } }: { run: Run }) {
+  if (current === null) return null;
+  if (version === null) return <span>Not a stored version</span>;
+  return (
+    <span>
+      <Link className="link" to={`${flowUrl(name)}/source?version=${version}`}>
+        v{version}
+      </Link>
+      {version !== current && (
+        <>
+          {" ("}
+          <Link className="link" to={changesUrl(name, current, version)}>
+            v{current} is current
+          </Link>
+          )
+        </>
+      )}
+    </span>
+  );
+}
+
 function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
   const isActive = run.status === "running" || run.status === "cancelling";
   return (
@@ -36,6 +58,7 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
       <Link className="link" to={flowUrl(run.name)}>
         {run.name}
       </Link>
+      <Version run={run} />
       <span>
         Started <Time at={run.started_at} />
         {run.started_by && ` by ${run.started_by}`}

@@ -1,9 +1,25 @@
 import { Ban, RotateCw, X } from "lucide-react";
-import { useState } from "react";
-import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
-import { ActionDialog, Button, Code, Dialog, Field, Notice, toast } from "../components";
+import { type ComponentProps, useState } from "react";
+import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
+import { ActionDialog, Button, Code, Dialog, Notice, toast } from "../components";
 import { humanize, plural } from "../lib/format";
 import { isFinal, isRetryable } from "../lib/statuses";
+import { BulkRetryDialog } from "../run/actions/BulkRetryDialog";
+import { readReason, ReasonField } from "../run/actions/forms";
+
+function BulkCancelDialog({ ids, ...handlers }: ComponentProps<typeof BulkRetryDialog>) {
+  const headers = useIdempotencyKey();
+  const label = `Cancel ${plural(ids.length, "run")}`;
+  const submit = (form: FormData) =>
+    unwrap(api.POST("/api/v1/bulk/cancel", { headers, body: { run_ids: ids, reason: readReason(form) } }));
+  return (
+    <ActionDialog danger title={`${label}?`} confirm={label} action={submit} {...handlers}>
+      <p>Running steps stop, and cleanup steps run.</p>
+      <Code>{ids.join("\n")}</Code>
+      <ReasonField />
+    </ActionDialog>
+  );
+}
 
 const OPERATIONS = [
   {
@@ -11,42 +27,19 @@ const OPERATIONS = [
     icon: RotateCw,
     progress: "Retrying",
     appliesTo: isRetryable,
-    effect: "Unsuccessful steps run again, and so do steps that were undone.",
+    Confirm: BulkRetryDialog,
   },
   {
     verb: "cancel",
     icon: Ban,
     progress: "Cancelling",
     appliesTo: (status: string) => !isFinal(status),
-    effect: "Running steps stop, and cleanup steps run.",
+    Confirm: BulkCancelDialog,
   },
 ] as const;
 
 /** An operation with its runs, fixed when the dialog opens so that the user confirms exactly these. */
 type Request = (typeof OPERATIONS)[number] & { ids: string[] };
-
-function BulkDialog({
-  request: { verb, effect, ids },
-  ...handlers
-}: {
-  request: Request;
-  onDone: (result: Schemas["BulkResult"]) => void;
-  onClose: () => void;
-}) {
-  const headers = useIdempotencyKey();
-  const label = `${humanize(verb)} ${plural(ids.length, "run")}`;
-  const submit = (form: FormData) =>
-    unwrap(api.POST(`/api/v1/bulk/${verb}`, { headers, body: { run_ids: ids, reason: String(form.get("reason")) } }));
-  return (
-    <ActionDialog title={`${label}?`} confirm={label} danger={verb === "cancel"} action={submit} {...handlers}>
-      <p>{effect}</p>
-      <Code>{ids.join("\n")}</Code>
-      <Field label="Reason" note="optional">
-        <input name="reason" />
-      </Field>
-    </ActionDialog>
-  );
-}
 
 export function BulkActions({ runs, onClear }: { runs: Schemas["RunRow"][]; onClear: () => void }) {
   const [request, setRequest] = useState<Request>();
@@ -77,12 +70,12 @@ export function BulkActions({ runs, onClear }: { runs: Schemas["RunRow"][]; onCl
           <Button variant="ghost" icon={X} aria-label="Clear selection" onClick={onClear} />
         </div>
       )}
-      {request && <BulkDialog request={request} onDone={report} onClose={() => setRequest(undefined)} />}
+      {request && <request.Confirm ids={request.ids} onDone={report} onClose={() => setRequest(undefined)} />}
       {failures.length > 0 && (
         <Dialog title={`The request failed for ${plural(failures.length, "run")}`} onClose={() => setFailures([])}>
           {failures.map(({ run_id, error }) => (
             <Notice key={run_id} tone="danger">
-              <strong>{run_id}</strong>: {error.detail}
+              <strong>{run_id}</strong>: {describeProblem(error)}
             </Notice>
           ))}
         </Dialog>

@@ -1,69 +1,62 @@
 import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
-import { ActionDialog, Loading, Message, Notice, type Tone } from "../../components";
-import { formatCount } from "../../lib/format";
-import {} from "../parts";
+import { ActionDialog, Loading, Notice } from "../../components";
+import { changesUrl } from "../../flows/Versions";
 import { forRun } from "../resources";
-import "./actions.css";
 import { type DialogProps, readReason, ReasonField, useRunRequest } from "./forms";
+import { canUpgrade, ONCE, RetryEffects, upgradesByDefault, VersionChoice } from "./RetryPreview";
 
-function Paths({ title, tone, paths, count }: { title: string; tone: Tone; paths: readonly string[]; count: number }) {
-  if (!count) return null;
-  return (
-    <div className="field">
-      <h3>
-        {title} <span className="muted">{formatCount(count)}</span>
-      </h3>
-      <ul className="retry-paths row wrap scroll" aria-label={title} data-tone={tone} tabIndex={0}>
-        {paths.map((path) => (
-          <li key={path} className="mono">
-            {path}
-          </li>
-        ))}
-        {count > paths.length && <li className="small">and {formatCount(count - paths.length)} more</li>}
-      </ul>
-    </div>
-  );
+function usePreview(runId: string, path?: string, version?: number) {
+  return useQuery({
+    ...ONCE,
+    queryKey: ["retry-preview", runId, path, version],
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/retry-preview", forRun(runId, { path, version }))),
+  });
 }
 
-/** Retry a run or a step that gave up, or rerun from a step, after showing what will run. */
+/** Retry a run or a step that gave up, or rerun from a step, after showing what will run and on which version. */
 export function RetryDialog({ runId, path, rerun, onClose }: DialogProps & { rerun?: boolean }) {
   const request = useRunRequest(runId);
-  const {
-    data: preview,
-    error,
-    isPending,
-  } = useQuery({
-    queryKey: ["retry-preview", runId, path],
-    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/retry-preview", forRun(runId, { path }))),
-    staleTime: "static", // once the retry has started, there is nothing to preview
-    gcTime: 0,
-  });
+  const [choice, setChoice] = useState<boolean>();
+  const own = usePreview(runId, path).data;
+  const offer = own && canUpgrade(own) ? own : undefined;
+  const upgrade = !!offer && (choice ?? upgradesByDefault(offer));
+  // The request names the number, so a deploy in the meantime cannot change what the user confirms.
+  const version = upgrade ? offer.current_version! : undefined;
+  const { data: preview, error, isPending } = usePreview(runId, path, version);
   const verb = rerun ? "Rerun" : "Retry";
   return (
     <ActionDialog
       title={rerun ? `Rerun from ${path}?` : `Retry ${path ?? runId}?`}
-      confirm={verb}
+      confirm={version ? `${verb} on v${version}` : verb}
       success={`${verb} started`}
       disabled={!preview}
       onClose={onClose}
       action={(form) =>
-        unwrap(api.POST("/api/v1/runs/{run_id}/retry", { ...request, body: { path, reason: readReason(form) } }))
+        unwrap(
+          api.POST("/api/v1/runs/{run_id}/retry", { ...request, body: { path, version, reason: readReason(form) } }),
+        )
       }
     >
+      {offer && (
+        <VersionChoice
+          upgrade={upgrade}
+          onChange={setChoice}
+          current={`v${offer.current_version}, the current version`}
+          own={offer.run_version ? `v${offer.run_version}, this run’s version` : "This run’s own code"}
+        >
+          {offer.run_version && (
+            <Link className="link small" to={changesUrl(offer.flow, offer.current_version!, offer.run_version)}>
+              See what changed
+            </Link>
+          )}
+        </VersionChoice>
+      )}
       {isPending && <Loading rows={2} />}
       {error && <Notice tone="danger">{error.message}</Notice>}
-      {preview && (
-        <>
-          <Paths title="Will run" tone="active" paths={preview.rerun} count={preview.rerun_count} />
-          <Paths title="Results kept" tone="neutral" paths={preview.kept} count={preview.kept_count} />
-          {preview.warnings.map((warning) => (
-            <Notice key={warning} tone="warning">
-              <Message text={warning} />
-            </Notice>
-          ))}
-        </>
-      )}
+      {preview && <RetryEffects preview={preview} />}
       <ReasonField />
     </ActionDialog>
   );

@@ -1,14 +1,15 @@
-import { Ban, Pause, Play, Radio, RotateCw } from "lucide-react";
+import { Ban, Pause, Play, Radio, Repeat, RotateCw } from "lucide-react";
 import { useState } from "react";
 import { useCanWrite } from "../../api/session";
 import { Button } from "../../components";
+import { StartDialog } from "../../flows/StartDialog";
 import type { Run } from "../resources";
 import { CancelDialog, PauseDialog, ResumeDialog, SignalDialog } from "./ControlDialogs";
 import { RetryDialog } from "./RetryDialog";
 
 /** The dialogs outlive their buttons, so that a user sees the error if the run changed in the meantime. */
 export function RunActions({ run }: { run: Run }) {
-  const [open, setOpen] = useState<Run["operations"][number] | "signal">();
+  const [open, setOpen] = useState<Run["operations"][number] | "signal" | "again">();
   if (!useCanWrite()) return null;
   const can = new Set(run.operations);
   const dialog = { runId: run.run_id, onClose: () => setOpen(undefined) };
@@ -34,6 +35,11 @@ export function RunActions({ run }: { run: Run }) {
           Resume
         </Button>
       )}
+      {!!run.ended_at && run.current_version !== null && (
+        <Button icon={Repeat} onClick={() => setOpen("again")}>
+          Run again
+        </Button>
+      )}
       {can.has("retry") && (
         <Button variant="primary" icon={RotateCw} onClick={() => setOpen("retry")}>
           Retry
@@ -43,6 +49,7 @@ export function RunActions({ run }: { run: Run }) {
       {open === "pause" && <PauseDialog {...dialog} />}
       {open === "cancel" && <CancelDialog {...dialog} />}
       {open === "resume" && <ResumeDialog {...dialog} isInterrupted={can.has("resume")} />}
+      {open === "again" && <StartDialog name={run.name} like={run.run_id} onClose={dialog.onClose} />}
       {open === "retry" && <RetryDialog {...dialog} />}
     </>
   );

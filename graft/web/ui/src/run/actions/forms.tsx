@@ -1,6 +1,7 @@
 /** The parts that all action dialogs share. */
 
 import { useIdempotencyKey } from "../../api/client";
+import { FormError } from "../../api/errors";
 import { Field } from "../../components";
 import { parseJson } from "../../lib/json";
 import { forRun } from "../resources";
@@ -38,6 +39,7 @@ export function readJson(form: FormData, label: string): unknown {
   try {
     return text ? parseJson(text) : null;
   } catch (error) {
-    throw new Error(`${label} is not valid JSON: ${(error as Error).message}`, { cause: error });
+    const problem = `not valid JSON: ${(error as Error).message}`;
+    throw new FormError(`${label} is ${problem}`, new Map([[label, problem]]));
   }
 }

@@ -1,0 +1,69 @@
+"""The deployed version that a run uses.
+
+A run does not record a version number, because a start by name is an ordinary `Start`. Its version is the stored one
+with the same plan and files. That also holds after an upgrade, and for the runs of earlier releases.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from graft.errors import TOO_OLD, PlanError, Rejected, UnknownFlow
+from graft.ids import HOOK_MARK
+from graft.plan.migration import align_plan
+from graft.usercode.environments.flow_base import is_same_base
+
+if TYPE_CHECKING:
+    from graft.api.deployments import Deploy
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView
+
+
+@frozen
+class RunVersions:
+    """The version that a run uses, and the current one of its flow. None means that there is no such stored version."""
+
+    own: int | None = None
+    current: int | None = None
+
+    @property
+    def can_upgrade(self) -> bool:
+        return self.current not in (None, self.own)
+
+    def describe(self, flow: str) -> str:
+        """Report that a plain retry ignores the current version."""
+        own = f"version {self.own}" if self.own else "the code that the run already has"
+        return f"version {self.current} of {flow} is current, but this retry uses {own}"
+
+
+def uses_version(run: RunView, version: Deploy) -> bool:
+    """Return whether an upgrade to `version` would leave the run's plan and files as they are."""
+    with suppress(PlanError):
+        return is_same_base(version.base, run.flow_base) and align_plan(run.plan, version.plan) == run.plan
+    return False
+
+
+async def read_versions(reader: RunReader, run: RunView) -> RunVersions:
+    """Find a run's version. Of several with the same content, that is the current one or else the newest."""
+    if HOOK_MARK in run.run_id:  # a hook belongs to the run that triggered it
+        return RunVersions()
+    try:
+        current = await reader.deployment(run.name)
+    except UnknownFlow:
+        return RunVersions()
+    except Rejected as error:
+        if error.reason != TOO_OLD:
+            raise
+        return RunVersions()
+    for version in sorted(current.versions, key=lambda version: version.number != current.number):
+        if not is_same_base(version.base, run.flow_base):
+            continue
+        with suppress(UnknownFlow):  # removed in the meantime
+            if version.plan_hash == run.plan_hash or uses_version(
+                run, (await reader.deployment(run.name, version.number)).content
+            ):
+                return RunVersions(version.number, current.number)
+    return RunVersions(None, current.number)

@@ -1,0 +1,126 @@
+"""Routes that preview and retry runs, on their own version of a flow or on another deployed one."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import trio
+from attrs import frozen
+from msgspec import Meta
+
+from graft.api.deployments import MAX_VERSION_NUMBER
+from graft.api.protocol import RunReader, Service
+from graft.app.analysis.retry_preview import RetryPreview, read_for_retry
+from graft.app.retries import FindStale, find_target, preview_on_version, submit_retry
+from graft.errors import GraftError, UsageError
+from graft.web.problems import Problem, to_problem
+from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkRequest, BulkResult, StepPath, for_each_run
+from graft.web.routing import Route
+from graft.web.version_files import open_version_files
+
+TargetVersion = Annotated[
+    int,
+    Meta(
+        ge=0,
+        le=MAX_VERSION_NUMBER,
+        description="The deployed version to upgrade to, or 0 for the current one. By default, a run keeps its own.",
+    ),
+]
+RunIds = Annotated[tuple[str, ...], Meta(max_length=MAX_BULK_RUNS, description="A run. Repeat it for each one.")]
+
+
+@frozen
+class RetryRequest:
+    """A retry of the whole run, or a rerun from the step at `path`."""
+
+    path: StepPath | None = None
+    reason: str = ""
+    version: TargetVersion | None = None
+
+
+@frozen
+class BulkRetryRequest(BulkRequest):
+    """A retry of several runs independently. `version` refers to the flow of each."""
+
+    version: TargetVersion | None = None
+
+
+@frozen
+class RunRetryPreview:
+    """The effect of a retry on one run, or else why it cannot be retried."""
+
+    run_id: str
+    preview: RetryPreview | None
+    error: Problem | None
+
+
+@frozen
+class BulkRetryPreview:
+    """The effect of a bulk retry on each run, in the order of the request."""
+
+    items: list[RunRetryPreview]
+
+
+async def get_retry_preview(
+    reader: RunReader, run_id: str, path: StepPath | None = None, version: TargetVersion | None = None
+) -> RetryPreview:
+    """Show which steps a retry, or a rerun from `path`, would run again, and whether another version is current."""
+    async with open_version_files(reader) as find_stale:
+        return await _preview(reader, run_id, path, version, find_stale)
+
+
+async def get_bulk_retry_preview(
+    reader: RunReader, run_id: RunIds = (), version: TargetVersion | None = None
+) -> BulkRetryPreview:
+    """Show what a retry of several runs would do."""
+    if not run_id:
+        raise UsageError("the query parameter `run_id` is required", fields={"run_id": "a value is required"})
+    items = []
+    async with open_version_files(reader) as find_stale:
+        for id in dict.fromkeys(run_id):
+            try:
+                items.append(RunRetryPreview(id, await _preview(reader, id, None, version, find_stale), None))
+            except GraftError as error:
+                items.append(RunRetryPreview(id, None, to_problem(error)))
+            await trio.lowlevel.checkpoint()  # a reader in this process never yields
+    return BulkRetryPreview(items)
+
+
+async def _preview(
+    reader: RunReader, run_id: str, path: str | None, version: int | None, find_stale: FindStale
+) -> RetryPreview:
+    run = await read_for_retry(reader, run_id, path)
+    target = None if version is None else await find_target(reader, run, path, version, find_stale)
+    return await preview_on_version(reader, run, path, target)
+
+
+async def retry_run(service: Service, run_id: str, body: RetryRequest) -> None:
+    """Retry the unsuccessful steps of a run. With `path`, also rerun that step and those that depend on it.
+
+    With `version`, the run is upgraded in the same operation, with the checks and permissions of `graft upgrade`.
+    """
+    async with open_version_files(service) as find_stale:
+        await _retry(service, run_id, body, find_stale)
+
+
+async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
+    """Retry several runs, optionally on another version."""
+    request = RetryRequest(None, body.reason, body.version)
+    async with open_version_files(service) as find_stale:
+        return await for_each_run(body.run_ids, lambda run_id: _retry(service, run_id, request, find_stale))
+
+
+async def _retry(service: Service, run_id: str, request: RetryRequest, find_stale: FindStale) -> None:
+    target = None
+    if request.version is not None:
+        run = await read_for_retry(service, run_id, request.path)
+        target = await find_target(service, run, request.path, request.version, find_stale)
+    await submit_retry(service, run_id, request.path, request.reason, target)
+
+
+ROUTES = (
+    Route("GET", "/runs/{run_id}/retry-preview", get_retry_preview, "Workflows/Get"),
+    Route("POST", "/runs/{run_id}/retry", retry_run, ACT),
+    Route("GET", "/bulk/retry-preview", get_bulk_retry_preview, "Workflows/Get"),
+    Route("POST", "/bulk/retry", retry_runs, ACT),
+)

@@ -1,0 +1,147 @@
+import { useQuery } from "@tanstack/react-query";
+import { useEffect, useRef, useState } from "react";
+import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from "../../api/client";
+import { ActionDialog, Badge, Loading, Notice } from "../../components";
+import { plural } from "../../lib/format";
+import { readReason, ReasonField } from "./forms";
+import { canUpgrade, ONCE, RetryEffects, upgradesByDefault, VersionChoice } from "./RetryPreview";
+
+type Item = Schemas["RunRetryPreview"];
+type Result = Schemas["BulkResult"];
+
+const MIN_DELAY_MS = 1000;
+const MAX_DELAY_MS = 30_000;
+
+function sleep(ms: number, signal: AbortSignal) {
+  return new Promise<unknown>((resolve) => {
+    setTimeout(resolve, signal.aborted ? 0 : ms);
+    signal.addEventListener("abort", resolve);
+  });
+}
+
+function usePreviews(ids: string[], version?: number) {
+  return useQuery({
+    ...ONCE,
+    enabled: ids.length > 0,
+    queryKey: ["bulk-retry-preview", ids, version],
+    queryFn: async () =>
+      (await unwrap(api.GET("/api/v1/bulk/retry-preview", { params: { query: { run_id: ids, version } } }))).items,
+  });
+}
+
+function groupBy<T, Key>(items: readonly T[], keyOf: (item: T) => Key) {
+  const groups = new Map<Key, T[]>();
+  for (const item of items) groups.set(keyOf(item), [...(groups.get(keyOf(item)) ?? []), item]);
+  return [...groups];
+}
+
+/** The runs on which a retry has the same effect. */
+function Group({ items }: { items: Item[] }) {
+  const { preview, error } = items[0]!;
+  const { version, run_version: before } = preview ?? {};
+  return (
+    <section className="retry-group stack">
+      <div className="field">
+        <div className="row wrap">
+          <h3>{preview ? `${plural(items.length, "run")} of ${preview.flow}` : "Cannot be retried"}</h3>
+          {version && <Badge>{before && before !== version ? `v${before} → v${version}` : `v${version}`}</Badge>}
+        </div>
+        <p className="retry-runs mono muted scroll" tabIndex={0}>
+          {items.map((item) => item.run_id).join(", ")}
+        </p>
+      </div>
+      {preview && <RetryEffects preview={preview} />}
+      {error && <Notice tone="danger">{describeProblem(error)}</Notice>}
+    </section>
+  );
+}
+
+interface Props {
+  ids: string[];
+  onDone: (result: Result) => void;
+  onClose: () => void;
+}
+
+export function BulkRetryDialog({ ids, ...handlers }: Props) {
+  const key = useIdempotencyKey()["Idempotency-Key"];
+  const [choice, setChoice] = useState<boolean>();
+  const [waiting, setWaiting] = useState<Result["failed"]>([]);
+  const closed = useRef<AbortSignal>(null);
+  useEffect(() => {
+    const controller = new AbortController();
+    closed.current = controller.signal;
+    return () => controller.abort();
+  }, []);
+  const own = usePreviews(ids);
+  const outdated = own.data?.filter(({ preview }) => preview && canUpgrade(preview)) ?? [];
+  const upgrade = outdated.length > 0 && (choice ?? outdated.every(({ preview }) => upgradesByDefault(preview!)));
+  const upgraded = usePreviews(upgrade ? outdated.map((item) => item.run_id) : [], 0);
+  const replacement = (item: Item) => upgraded.data?.find(({ run_id }) => run_id === item.run_id);
+  const items = upgrade && !upgraded.data ? undefined : own.data?.map((item) => replacement(item) ?? item);
+  const error = own.error ?? upgraded.error;
+
+  /** Name the version that was previewed. A run without a preview must not fall back to its old code. */
+  const versionFor = ({ preview }: Item) =>
+    !upgrade ? null : !preview ? 0 : preview.version === preview.run_version ? null : preview.version;
+
+  async function retry(batch: Item[], reason: string, round: number) {
+    const result: Result = { succeeded: [], failed: [] };
+    for (const [version, group] of groupBy(batch, versionFor)) {
+      const body = { run_ids: group.map((item) => item.run_id), version, reason };
+      const headers = { "Idempotency-Key": `${key}-${round}-${version}` };
+      const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/retry", { headers, body }));
+      result.succeeded.push(...succeeded);
+      result.failed.push(...failed);
+    }
+    return result;
+  }
+
+  /** The engine rejects a retry beyond a limit on concurrent runs, so those are repeated while the dialog is open. */
+  async function submit(form: FormData) {
+    const total: Result = { succeeded: [], failed: [] };
+    let [batch, delay] = [items!, MIN_DELAY_MS];
+    try {
+      for (let round = 0; ; round++) {
+        const { succeeded, failed } = await retry(batch, readReason(form), round);
+        const blocked = failed.filter((failure) => failure.is_blocked);
+        total.succeeded.push(...succeeded);
+        total.failed.push(...failed.filter((failure) => !failure.is_blocked));
+        setWaiting(blocked);
+        delay = succeeded.length ? MIN_DELAY_MS : Math.min(MAX_DELAY_MS, delay * 1.5);
+        if (blocked.length) await sleep(delay, closed.current!);
+        if (!blocked.length || closed.current!.aborted) return { ...total, failed: [...total.failed, ...blocked] };
+        batch = batch.filter((item) => blocked.some(({ run_id }) => run_id === item.run_id));
+      }
+    } finally {
+      setWaiting([]);
+    }
+  }
+
+  const label = `Retry ${plural(ids.length, "run")}`;
+  const flows = new Set(outdated.map(({ preview }) => preview!.flow));
+  const current = flows.size === 1 ? `v${outdated[0]!.preview!.current_version}` : undefined;
+  const effectOf = ({ preview, error }: Item) => JSON.stringify(error ?? { ...preview, generation: 0 });
+  return (
+    <ActionDialog title={`${label}?`} confirm={label} disabled={!items} action={submit} {...handlers}>
+      {waiting.length > 0 && (
+        <Notice tone="active">
+          <strong>Waiting to retry {plural(waiting.length, "more run")}.</strong> Their schedule or flow limits how many
+          run at once. Keep this dialog open, and each starts in turn.
+        </Notice>
+      )}
+      {outdated.length > 0 && !waiting.length && (
+        <VersionChoice
+          upgrade={upgrade}
+          onChange={setChoice}
+          current={current ? `${current}, the current version` : "The current versions"}
+          own="Each run’s own version"
+        />
+      )}
+      {error ? <Notice tone="danger">{error.message}</Notice> : !items && <Loading rows={3} />}
+      {groupBy(items ?? [], effectOf).map(([effect, group]) => (
+        <Group key={effect} items={group} />
+      ))}
+      <ReasonField />
+    </ActionDialog>
+  );
+}

@@ -1,0 +1,86 @@
+/** The parts that the dialogs for one retry and for several share. */
+
+import type { ReactNode } from "react";
+import type { Schemas } from "../../api/client";
+import { Message, Notice, type Tone } from "../../components";
+import { formatCount } from "../../lib/format";
+import "./actions.css";
+
+export type Preview = Schemas["RetryPreview"];
+
+/** Once the retry has started there is nothing to preview, so a preview is never refetched. */
+export const ONCE = { staleTime: "static", gcTime: 0 } as const;
+
+export const canUpgrade = (preview: Preview) =>
+  preview.current_version !== null && preview.current_version !== preview.run_version;
+
+/** A run of no stored version may have been started from a file on purpose, so it is not upgraded by default. */
+export const upgradesByDefault = (preview: Preview) => preview.run_version !== null;
+
+function Paths({ title, tone, paths, count }: { title: string; tone: Tone; paths: readonly string[]; count: number }) {
+  if (!count) return null;
+  return (
+    <div className="field">
+      <h3>
+        {title} <span className="muted">{formatCount(count)}</span>
+      </h3>
+      <ul className="retry-paths row wrap scroll" aria-label={title} data-tone={tone} tabIndex={0}>
+        {paths.map((path) => (
+          <li key={path} className="mono">
+            {path}
+          </li>
+        ))}
+        {count > paths.length && <li className="small">and {formatCount(count - paths.length)} more</li>}
+      </ul>
+    </div>
+  );
+}
+
+export function RetryEffects({ preview }: { preview: Preview }) {
+  return (
+    <>
+      <Paths title="Will run" tone="active" paths={preview.rerun} count={preview.rerun_count} />
+      <Paths title="Results kept" tone="neutral" paths={preview.kept} count={preview.kept_count} />
+      <Paths title="Removed" tone="danger" paths={preview.removed} count={preview.removed.length} />
+      {preview.warnings.map((warning) => (
+        <Notice key={warning} tone="warning">
+          <Message text={warning} />
+        </Notice>
+      ))}
+    </>
+  );
+}
+
+interface ChoiceProps {
+  upgrade: boolean;
+  onChange: (upgrade: boolean) => void;
+  current: string;
+  own: string;
+  children?: ReactNode;
+}
+
+export function VersionChoice({ upgrade, onChange, current, own, children }: ChoiceProps) {
+  const options = [
+    { value: true, label: current, hint: "Upgrade to the deployed code" },
+    { value: false, label: own, hint: "Use the same code as before" },
+  ];
+  return (
+    <div className="field">
+      <div className="row">
+        <h3 className="grow">Version</h3>
+        {children}
+      </div>
+      <div className="version-choice" role="radiogroup" aria-label="Version">
+        {options.map(({ value, label, hint }) => (
+          <label key={label} className="row">
+            <input type="radio" name="upgrade" checked={upgrade === value} onChange={() => onChange(value)} />
+            <span>
+              {label}
+              <span className="muted small">{hint}</span>
+            </span>
+          </label>
+        ))}
+      </div>
+    </div>
+  );
+}

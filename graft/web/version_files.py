@@ -1,0 +1,66 @@
+"""Comparison of runs with deployed files, for a server that must stay responsive.
+
+The comparison unpacks a bundle, and hashes and parses its files. It is a coroutine only because it also reads the run.
+So it runs in a thread, whose reads go back to the event loop. It never imports user code, since this process may be a
+member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, TypeVar, cast
+
+import trio
+
+from graft.api.deployments import Deploy
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView
+from graft.app.analysis.deployment_changes import read_file
+from graft.app.analysis.upgrade_files import StaleSteps
+from graft.app.retries import FindStale, VersionFiles
+
+T = TypeVar("T")
+
+
+@asynccontextmanager
+async def open_version_files(reader: RunReader) -> AsyncIterator[FindStale]:
+    """Yield a function that compares one run at a time, and unpacks each version once."""
+    scratch, limiter = TemporaryDirectory(prefix="graft-"), trio.CapacityLimiter(1)
+    files = VersionFiles(cast("RunReader", _BlockingReader(reader)), Path(scratch.name), may_import=False)
+
+    async def find_stale(run: RunView, version: Deploy) -> StaleSteps:
+        return await trio.to_thread.run_sync(lambda: _complete(files.find_stale(run, version)), limiter=limiter)
+
+    try:
+        yield find_stale
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(scratch.cleanup)
+
+
+class _BlockingReader:
+    """A reader for a worker thread. Its methods block instead of suspending."""
+
+    def __init__(self, reader: RunReader) -> None:
+        self._reader = reader
+
+    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
+        async def call(*arguments: Any, **options: Any) -> Any:  # noqa: ASYNC124 - its callers await it
+            return trio.from_thread.run(partial(getattr(self._reader, name), *arguments, **options))
+
+        return call
+
+    async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
+        yield trio.from_thread.run(read_file, self._reader, sha256)
+
+
+def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as done:
+        return cast("T", done.value)
+    raise AssertionError("the comparison awaited something other than its reader")
