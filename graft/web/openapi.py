@@ -65,7 +65,7 @@ class _Builder:
         }
         if route.accepts_namespace:
             operation["parameters"].append(self._parameter(NAMESPACE_PARAMETER))
-        if route.accepts_idempotency_key:
+        if route.accepts_idempotency_key or route.hints.get("body") is bytes:  # a webhook's default delivery id
             operation["parameters"].append(IDEMPOTENCY_KEY)
         if record := route.hints.get("body"):
             schema = {} if record is bytes else self._schema(record, is_request=True)

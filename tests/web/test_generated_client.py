@@ -46,6 +46,19 @@ async def talk():
     async for request in graft.requests("echo", str):
         await request.reply(request.data)
 """
+FRAMES = """
+import graft
+
+@graft.task
+def table():
+    import pandas
+
+    return pandas.DataFrame({"cents": [1, 2]})
+
+@graft.flow
+def frames():
+    return {"table": table()}
+"""
 WEBHOOK_TOKEN = "t" * 32
 FAILED, LIVE = object(), object()  # these stand for a new run in that state
 
@@ -56,8 +69,7 @@ SAMPLES = {
     "sha256": sha256(b"hello\n").hexdigest(),
     "start": "2024-01-01",
     "end": "2024-01-02",
-    "search": "hello",
-    "text": "hello",
+    "q": "hello",
     "trigger": "push",
 }
 ARGUMENTS = {
@@ -65,12 +77,15 @@ ARGUMENTS = {
     "backfill_schedule": {"body": {"start": "2024-01-01", "end": "2024-01-02"}},
     "cancel_run": {"run_id": LIVE},
     "cancel_runs": {"body": {"run_ids": ["done"]}},
+    "deliver_webhook": {"idempotency_key": "delivery-1"},
+    "download_table": {"run_id": "frames", "path": "table"},
     "get_approval_form": {"run_id": LIVE, "path": "ask"},
     "get_bulk_retry_preview": {"run_id": ["failed", "done"], "version": 0},
     "get_file_diff": {"path": "flow.toml"},
     "get_retry_preview": {"run_id": "failed", "version": 0},
     "list_items": {"path": "each"},
     "pause_run": {"run_id": "paused"},
+    "preview_table": {"run_id": "frames", "path": "table"},
     "reject_step": {"run_id": LIVE, "body": {"path": "ask"}},
     "remove_flow": {"name": "talk"},
     "delete_run": {"run_id": FAILED},
@@ -106,7 +121,8 @@ def member(tmp_path, monkeypatch):
     monkeypatch.setenv("PUSH_TOKEN", WEBHOOK_TOKEN)
     (flows := tmp_path / "flows").mkdir()
     with web_cluster(tmp_path, "a") as cluster:
-        for file, text in (("flow.toml", FLOW), ("waiting.toml", WAITING), ("talk.py", ASYNC_FLOW)):
+        files = {"flow.toml": FLOW, "waiting.toml": WAITING, "talk.py": ASYNC_FLOW, "frames.py": FRAMES}
+        for file, text in files.items():
             (flows / file).write_text(text)
             deploy(flows / file, "--server", cluster.servers)
         deploy(flows / "flow.toml", "--server", cluster.servers)  # its directory has changed
@@ -160,6 +176,7 @@ def test_a_generated_client_calls_every_route(member, http, tmp_path, monkeypatc
     monkeypatch.syspath_prepend(tmp_path)
     package, problem = importlib.import_module("graft_http"), importlib.import_module("graft_http.models").Problem
     start(http, "f", "succeeded", "done")
+    start(http, "frames", "succeeded", "frames")
     start(http, "f", "failed", "failed", fail=True)
     for run_id in ("paused", "resumable"):
         start(http, "waiting", "waiting", run_id)

@@ -161,8 +161,8 @@ export function Versions({ flow: { name, versions }, current }: { flow: Flow; cu
                 </div>
               ),
             },
-            { title: "Deployed", cell: (version) => <Time at={version.deployed_at} /> },
-            { title: "Note", className: "muted", cell: (version) => version.note },
+            { title: "Deployed", className: "wide-only", cell: (version) => <Time at={version.deployed_at} /> },
+            { title: "Note", className: "muted wide-only", cell: (version) => version.note },
             {
               title: "Actions",
               header: <span className="sr-only">Actions</span>,

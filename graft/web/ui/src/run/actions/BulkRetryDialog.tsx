@@ -19,6 +19,8 @@ function sleep(ms: number, signal: AbortSignal) {
   });
 }
 
+const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
+
 function usePreviews(ids: string[], version?: number) {
   return useQuery({
     ...ONCE,
@@ -124,10 +126,12 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
   return (
     <ActionDialog title={`${label}?`} confirm={label} disabled={!items} action={submit} {...handlers}>
       {waiting.length > 0 && (
-        <Notice tone="active">
-          <strong>Waiting to retry {plural(waiting.length, "more run")}.</strong> Their schedule or flow limits how many
-          run at once. Keep this dialog open, and each starts in turn.
-        </Notice>
+        <div ref={reveal}>
+          <Notice tone="active">
+            <strong>Waiting to retry {plural(waiting.length, "more run")}.</strong> Their schedule or flow limits how
+            many run at once. Keep this dialog open, and each starts in turn.
+          </Notice>
+        </div>
       )}
       {outdated.length > 0 && !waiting.length && (
         <VersionChoice
