@@ -52,7 +52,7 @@ def decode_namespace(route: Route, request: Request, only: str | None) -> str:
 
 def _decode_parameter(parameter: Parameter, texts: list[str]) -> Any:
     subject = f"the {parameter.location} parameter `{parameter.name}`"
-    is_repeatable = parameter.default == ()
+    is_repeatable = parameter.is_repeatable
     if len(texts) > 1 and not is_repeatable:
         raise UsageError(f"{subject} is given more than once", fields={parameter.name: "it is given more than once"})
     try:

@@ -24,7 +24,7 @@ import inspect
 import pkgutil
 from collections.abc import Awaitable, Callable
 from functools import cache, cached_property
-from typing import Annotated, Any, Final, Literal, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, get_origin, get_type_hints
 
 import trio
 from attrs import frozen
@@ -94,6 +94,11 @@ class Parameter:
     @property
     def is_required(self) -> bool:
         return self.default is inspect.Parameter.empty
+
+    @property
+    def is_repeatable(self) -> bool:
+        is_annotated = get_origin(self.type) is Annotated
+        return self.default == () or get_origin(self.type.__origin__ if is_annotated else self.type) is tuple
 
 
 _Namespace = Annotated[str, Meta(pattern=f"^{NAMESPACE.pattern}$", description="The namespace of the request.")]

@@ -69,10 +69,10 @@ async def test_a_fix_in_a_file_is_offered_and_used_only_on_request(api):
     assert preview["warnings"] == ["Version 2 of f is current, but this retry uses version 1."]
     assert (succeeded, await versions(api)) == ([], (1, 2))
 
-    items = (await api.read("/bulk/retry-preview", run_id=["r", "x"], version=0))["items"]
+    bulk = await api.read("/bulk/retry-preview", run_id=["r", "x"], version=0)
     expected = {"rerun": ["b"], "kept": ["a"], "warnings": [], "version": 2, "run_version": 1}
-    assert items[0]["preview"].items() >= expected.items()
-    assert items[1]["error"]["code"] == "unknown_run"
+    assert bulk["items"][0]["preview"].items() >= expected.items()
+    assert bulk["failed"][0]["error"]["code"] == "unknown_run"
     assert (await api.post("/runs/r/retry", json={"version": 3})).json()["code"] == "unknown_flow"
     result = (await api.post_ok("/bulk/retry", run_ids=["r", "s", "x"], version=2)).json()
     assert (result["succeeded"], len(result["failed"])) == (["r", "s"], 1)

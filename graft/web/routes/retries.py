@@ -12,9 +12,9 @@ from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
 from graft.app.analysis.retry_preview import RetryPreview, read_for_retry
 from graft.app.retries import FindStale, find_target, preview_on_version, submit_retry
-from graft.errors import GraftError, UsageError
-from graft.web.problems import Problem, to_problem
-from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkRequest, BulkResult, StepPath, for_each_run
+from graft.errors import GraftError
+from graft.web.problems import to_problem
+from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkFailure, BulkRequest, BulkResult, StepPath, for_each_run
 from graft.web.routing import Route
 from graft.web.version_files import open_version_files
 
@@ -47,18 +47,18 @@ class BulkRetryRequest(BulkRequest):
 
 @frozen
 class RunRetryPreview:
-    """The effect of a retry on one run, or else why it cannot be retried."""
+    """The effect of a retry on one run."""
 
     run_id: str
-    preview: RetryPreview | None
-    error: Problem | None
+    preview: RetryPreview
 
 
 @frozen
 class BulkRetryPreview:
-    """The effect of a bulk retry on each run, in the order of the request."""
+    """The effect of a bulk retry on each run, in the order of the request. `failed` has those that would reject it."""
 
     items: list[RunRetryPreview]
+    failed: list[BulkFailure]
 
 
 async def get_retry_preview(
@@ -70,20 +70,18 @@ async def get_retry_preview(
 
 
 async def get_bulk_retry_preview(
-    reader: RunReader, run_id: RunIds = (), version: TargetVersion | None = None
+    reader: RunReader, run_id: RunIds, version: TargetVersion | None = None
 ) -> BulkRetryPreview:
     """Show what a retry of several runs would do."""
-    if not run_id:
-        raise UsageError("the query parameter `run_id` is required", fields={"run_id": "a value is required"})
-    items = []
+    items, failed = [], []
     async with open_version_files(reader) as find_stale:
         for id in dict.fromkeys(run_id):
             try:
-                items.append(RunRetryPreview(id, await _preview(reader, id, None, version, find_stale), None))
+                items.append(RunRetryPreview(id, await _preview(reader, id, None, version, find_stale)))
             except GraftError as error:
-                items.append(RunRetryPreview(id, None, to_problem(error)))
+                failed.append(BulkFailure(id, to_problem(error), is_blocked=False))
             await trio.lowlevel.checkpoint()  # a reader in this process never yields
-    return BulkRetryPreview(items)
+    return BulkRetryPreview(items, failed)
 
 
 async def _preview(

@@ -4,9 +4,9 @@ import { api, describeProblem, type Schemas, unwrap, useIdempotencyKey } from ".
 import { ActionDialog, Badge, Loading, Notice } from "../../components";
 import { plural } from "../../lib/format";
 import { readReason, ReasonField } from "./forms";
-import { canUpgrade, ONCE, RetryEffects, upgradesByDefault, VersionChoice } from "./RetryPreview";
+import { canUpgrade, ONCE, type Preview, RetryEffects, upgradesByDefault, VersionChoice } from "./RetryPreview";
 
-type Item = Schemas["RunRetryPreview"];
+type Item = { run_id: string; preview?: Preview; error?: Schemas["Problem"] };
 type Result = Schemas["BulkResult"];
 
 const MIN_DELAY_MS = 1000;
@@ -26,8 +26,11 @@ function usePreviews(ids: string[], version?: number) {
     ...ONCE,
     enabled: ids.length > 0,
     queryKey: ["bulk-retry-preview", ids, version],
-    queryFn: async () =>
-      (await unwrap(api.GET("/api/v1/bulk/retry-preview", { params: { query: { run_id: ids, version } } }))).items,
+    async queryFn(): Promise<Item[]> {
+      const query = { run_id: ids, version };
+      const { items, failed } = await unwrap(api.GET("/api/v1/bulk/retry-preview", { params: { query } }));
+      return [...items, ...failed];
+    },
   });
 }
 
