@@ -1,4 +1,4 @@
-"""Previewing and applying the operations that recover a run: retry, resolve and upgrade."""
+"""Previewing and applying operations that recover a run: resolve and upgrade. See also `graft.app.retries`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
-from graft.api.operations import DRY_RUN, DRY_RUN_PASSED, Resolve, Resume, Retry, Upgrade
+from graft.api.operations import DRY_RUN, DRY_RUN_PASSED, Resolve, Resume, Upgrade
 from graft.app.analysis.outline import block_of, node_at, plan_path, run_nodes
-from graft.app.analysis.retry_preview import describe_retry, parked_steps, read_retry_effect
+from graft.app.analysis.retry_preview import parked_steps
 from graft.app.analysis.upgrade_preview import describe_upgrade
 from graft.app.data_directory import find_step
 from graft.app.runs import find_target, resolve_run_id
@@ -18,7 +18,7 @@ from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.result_use import expected_result, readers
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL, INTERRUPTED, MANUAL
+from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
@@ -26,28 +26,6 @@ if TYPE_CHECKING:
     from graft.app.analysis.changed_files import FileChange
     from graft.app.analysis.upgrade_files import StaleSteps
     from graft_dsl import Compiled
-
-
-async def retry_run(engine: Service, run_id: str, from_node: str | None, reason: str) -> None:
-    view = await engine.get(run_id)
-    if view.status not in FINAL and view.paused not in ("", MANUAL):  # interrupted
-        await engine.submit(Resume(run_id))
-    path = None if from_node is None else await _resolve_step_path(engine, run_id, from_node)
-    await engine.submit(Retry(run_id, path, reason))
-
-
-async def preview_retry(source: RunReader, run: str, from_node: str | None) -> list[str]:
-    from graft.app.changed_flows import describe_python_changes
-
-    view = await source.get(await resolve_run_id(source, run))
-    path = None if from_node is None else await _resolve_step_path(source, view.run_id, from_node)
-    effect = await read_retry_effect(source, view, path)
-    return describe_retry(view, path, effect) + await describe_python_changes(source, view)
-
-
-async def _resolve_step_path(source: RunReader, run_id: str, name: str) -> str:
-    """Resolve a step name, even that of an iteration that the default view omits."""
-    return find_step(await source.get(run_id, around=name), name)
 
 
 async def preview_resolution(

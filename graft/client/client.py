@@ -645,6 +645,7 @@ class Client:
         reason: str = "",
         *,
         data: Sequence[str] = (),
+        path: str | None = None,
     ) -> None:
         """Migrate a run to a new version of its flow. Unchanged nodes keep their results.
 
@@ -653,13 +654,14 @@ class Client:
             base: The new flow directory or bundle. By default, it stays the same.
             keep: Paths of changed nodes that keep their results anyway.
             data: Paths of unchanged nodes that run again anyway.
+            path: A step of a finished run to rerun from, as in `retry`. It needs cluster version 12.
 
         Raises:
             InvalidParams: If the run's params do not match the new version.
             RunConflict: If nothing has changed, or the run cannot be migrated.
             UsageError: If `keep` names an unknown node.
         """
-        await self.submit(operations.Upgrade(run_id, plan, base, keep, reason, list(data or ())))
+        await self.submit(operations.Upgrade(run_id, plan, base, keep, reason, list(data or ()), path))
 
     async def resolve(self, run_id: str, path: str, answer: str, result: str = "", reason: str = "") -> None:
         """Record whether an uncertain or parked step took effect.

@@ -25,7 +25,7 @@ from graft.transport.rate_limits import RATE_LIMITED
 
 
 def _encode(operation: Operation) -> pb.ActRequest:
-    if isinstance(operation, Cancel | Retry) and operation.path == "":  # on the wire, this would mean the whole run
+    if isinstance(operation, Cancel | Retry | Upgrade) and operation.path == "":  # on the wire, that is the whole run
         raise UnknownRun(
             f"run {operation.run_id} has no step with an empty path", hint="omit it to select the whole run"
         )

@@ -355,7 +355,7 @@ class UpgradeRun(Command):
     Nodes keep their ordinals in `plan` (`graft.plan.migration`). `rerun` lists new or changed nodes, and `inside` the
     nodes that contain changes, as `(block, ordinal)`. They rerun with their dependents. If attempts must stop first,
     the run is paused, the result is False, and the command must be sent again. `params` is a JSON table. An empty
-    `base` keeps the current one.
+    `base` keeps the current one. In a finished run, `from_step` is the `(scope, ordinal)` of a step that also reruns.
     """
 
     tag = 26
@@ -369,6 +369,7 @@ class UpgradeRun(Command):
     base: str = ""
     note: str = ""  # user and note
     undo_inputs: Annotated[bytes, Since(11)] = b""  # replaces the run's `UNDO_INPUTS` unless empty
+    from_step: Annotated[tuple[int, int] | None, Since(12)] = None
 
 
 class ResolveStep(Command):

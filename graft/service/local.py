@@ -333,11 +333,11 @@ class LocalService(StateReader):
             case operations.Retry(run_id, path, reason):
                 self._check_flow_directory(run_id)
                 await runs.retry(run_id, path, reason, by=user)
-            case operations.Upgrade(run_id, plan, base, keep, reason, data):
+            case operations.Upgrade(run_id, plan, base, keep, reason, data, path):
                 plan = self._confine(plan)
                 await self._accept_base(base)
                 await self._check_plan(plan, base, run_id)
-                await runs.upgrade(run_id, plan, base, keep, reason, data=data, by=user, roles=roles)
+                await runs.upgrade(run_id, plan, base, keep, reason, data=data, path=path, by=user, roles=roles)
             case operations.Resolve(run_id, path, answer, result, reason):
                 await runs.resolve(run_id, path, answer, result, reason, by=user)
             case operations.Approve(run_id, path, data, reason, id):

@@ -20,7 +20,7 @@ from graft.errors import Denied, GraftError, Rejected, Unreachable
 
 TRAILER = "graft-error-bin"
 # grpcio starts to reject metadata at 8 KiB, and base64 adds a third to the trailer.
-MAX_TEXT_BYTES = 4096  # message and hint combined
+MAX_TEXT_BYTES = 4096  # message, hint and field errors combined
 MAX_FIELD_BYTES = 300
 MAX_STATUS_BYTES = 1536  # of `grpc-message`, percent-encoded
 
@@ -76,9 +76,23 @@ def encode_error(error: GraftError) -> bytes:
     fields = {name: getattr(error, name) for name in FIELDS if getattr(error, name, None) is not None}
     fields |= {name: _truncate(value, MAX_FIELD_BYTES) for name, value in fields.items() if isinstance(value, str)}
     hint = error.hint and _truncate(error.hint, MAX_TEXT_BYTES // 2)
-    message = _truncate(error.message, MAX_TEXT_BYTES - len((hint or "").encode()))
-    row = {"type": type(error).__name__, "message": message, "hint": hint, **fields}
+    budget = MAX_TEXT_BYTES - len((hint or "").encode())
+    if isinstance(error, errors.UsageError) and error.fields:
+        fields["fields"] = _encode_field_errors(error.fields, budget // 2)
+        budget -= len(fields["fields"].encode())
+    row = {"type": type(error).__name__, "message": _truncate(error.message, budget), "hint": hint, **fields}
     return msgspec.msgpack.encode(row)
+
+
+def _encode_field_errors(problems: Mapping[str, str], max_bytes: int) -> str:
+    """Encode as many as fit, as a JSON string, because older clients reject a trailer with a nested map."""
+    included: dict[str, str] = {}
+    for name, problem in problems.items():
+        extended = included | {_truncate(name, MAX_FIELD_BYTES): _truncate(problem, MAX_FIELD_BYTES)}
+        if len(msgspec.json.encode(extended)) > max_bytes:
+            break
+        included = extended
+    return msgspec.json.encode(included).decode()
 
 
 def decode_error(data: bytes) -> GraftError:
@@ -95,6 +109,8 @@ def decode_error(data: bytes) -> GraftError:
     for name in FIELDS:
         setattr(decoded, name, row.get(name))
     decoded.reason = str(row.get("reason") or "")  # type: ignore[attr-defined]
+    if isinstance(decoded, errors.UsageError):
+        decoded.fields = msgspec.json.decode(str(row.get("fields") or "{}"), type=dict[str, str])
     if isinstance(decoded, errors.InvalidFlow):
         decoded.diagnostics = ()
     return decoded

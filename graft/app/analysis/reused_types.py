@@ -18,6 +18,7 @@ from graft.app.analysis.outline import plan_path
 from graft.errors import UsageError
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
 from graft.plan.actions import PythonAction
+from graft.plan.signature import Signature
 from graft.usercode.forked_resolver import ForkedResolver
 from graft.worker.python.result_checks import hidden_decimal_use, uses_in_tasks, with_decimals
 
@@ -28,12 +29,15 @@ if TYPE_CHECKING:
 
 
 async def check_reused_types(
-    source: RunReader, run: RunView, plan: Plan, base: Path, reused: Collection[str], override: str
+    source: RunReader, run: RunView, plan: Plan, base: Path | None, reused: Collection[str], override: str
 ) -> None:
-    """Raise UsageError if `plan` may misread a result in the `reused` nodes. The option `override` accepts it."""
+    """Raise UsageError if `plan` may misread a result in the `reused` nodes. The option `override` accepts it.
+
+    Without a `base`, no user code is imported, and every result counts as unannotated.
+    """
     unchecked = _added_uses(run.plan, plan)
     with ForkedResolver() as apart:
-        signature = partial(apart, base=str(base))
+        signature = partial(apart, base=str(base)) if base else _unannotated
         for step in walk_steps(run.steps) if unchecked else ():
             path = plan_path(step.path)
             node = next((node for node in reused if f"{path}/".startswith(f"{node}/")), None)
@@ -50,6 +54,10 @@ async def check_reused_types(
                         f"which `{use.expression}` would read as a string",
                         hint=f"annotate the result of {target}; or, if it is a string: {override.format(node=node)}",
                     )
+
+
+def _unannotated(target: str) -> Signature:
+    return Signature((), None)
 
 
 def _added_uses(old: Plan, new: Plan) -> dict[str, tuple[str, StepDataflow]]:

@@ -93,24 +93,30 @@ class _ContinuingScopes:
         self._blocks, self._change = plan_graph(plan, "").blocks, ChangedNodes(command.rerun, command.inside)
         self._is_finished = self._run.status in FINAL
         self._steps: dict[int, dict[int, Step]] = {}  # by scope and ordinal
-        self._undone: dict[int, set[int]] = {}  # by scope: the steps that were undone
+        self._undone: dict[int, set[int]] = {}  # by scope: the steps that were undone, or that the user named
         self._touched: dict[int, set[int]] = {}  # those, and the steps that contain one
         for step in host.view.steps_of(command.run):
             self._steps.setdefault(step.scope, {})[step.ordinal] = step
             if self._is_finished and step.status == "succeeded" and step.child == NONE:
                 self._note_undo(self._scope(step.scope), step.ordinal)
+        self._named = {} if command.from_step is None else self._note_restart(*command.from_step)
 
     def _scope(self, no: int) -> Scope:
         return self._values.scope(self._run.no, no)
 
     def _note_undo(self, scope: Scope, ordinal: int) -> None:
-        if scope.of == NONE:
-            return
-        no, ordinal = scope.of, self._values.graph(scope).origin(scope.kind, ordinal)
+        if scope.of != NONE:
+            self._note_restart(scope.of, self._values.graph(scope).origin(scope.kind, ordinal))
+
+    def _note_restart(self, no: int, ordinal: int) -> dict[int, int]:
+        """Note that a step starts afresh. Return its ordinal and those of its ancestors, by scope."""
         self._undone.setdefault(no, set()).add(ordinal)
+        lineage = {}
         while no != NONE:
+            lineage[no] = ordinal
             self._touched.setdefault(no, set()).add(ordinal)
             no, ordinal = self._scope(no).parent_scope, self._scope(no).parent_ordinal
+        return lineage
 
     def replays(self) -> Iterator[_Replay]:
         pending = [(self._scope(0), self._blocks[0], 0)]
@@ -168,6 +174,8 @@ class _ContinuingScopes:
         invalid = {
             ordinal for ordinal in touched if calls[ordinal].status == "succeeded" and not calls[ordinal].neutral
         }
-        rewound = rewind(journal, calls, history.failed_at, invalid, self._can_continue, self._values.clock)
+        named = {self._named[scope.no]} if scope.no in self._named else set()
+        failed_at = history.failed_at if named <= calls.keys() else 1
+        rewound = rewind(journal, calls, failed_at, invalid | named, self._can_continue, self._values.clock)
         history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
         return _Replay(scope, graph, journal.copy(rewound.entries), history), sorted(rewound.reopened)

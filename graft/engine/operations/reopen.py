@@ -31,17 +31,24 @@ def retry(s: State, command: RetryRun) -> str | None:
         return _retry_parked(s, run, command)
     if run.status == "succeeded" and command.ordinal == NONE:
         return "the run succeeded: name a step to run again from"
-    if command.ordinal != NONE and (run.no, command.scope, command.ordinal) not in s.steps:
-        return "that step never began"
-    if command.ordinal == UNDO or (
-        command.ordinal != NONE and s.graph_of(s.scopes[run.no, command.scope]).role != "body"
-    ):
-        return "that step belongs to another one, which it undoes or checks: name that"
-    if conflict := admission.check_reopen(s, run):
-        return conflict
     from_step = None if command.ordinal == NONE else (command.scope, command.ordinal)
+    if conflict := check_from_step(s, run, from_step) or admission.check_reopen(s, run):
+        return conflict
     undo.save_inputs(s, run.no, command.undo_inputs)
     next_generation(s, run, command.note or REOPENED, from_step)
+    return None
+
+
+def check_from_step(s: State, run: Run, from_step: tuple[int, int] | None) -> str | None:
+    """Return a rejection reason if the run cannot rerun from this `(scope, ordinal)`."""
+    if from_step is None:
+        return None
+    if run.status not in FINAL:
+        return "it has not finished"
+    if (run.no, *from_step) not in s.steps:
+        return "that step never began"
+    if from_step[1] == UNDO or s.graph_of(s.scopes[run.no, from_step[0]]).role != "body":
+        return "that step belongs to another one, which it undoes or checks: name that"
     return None
 
 

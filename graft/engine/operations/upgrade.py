@@ -41,12 +41,14 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     analysis = _UpgradeAnalysis(s, run, s.plans[command.plan], ChangedNodes(command.rerun, command.inside))
     if rejection := _check_plan(s, run, analysis.graph) or analysis.check_compatibility():
         return rejection
+    if rejection := reopen.check_from_step(s, run, command.from_step):
+        return rejection
     if run.status in FINAL:
         if conflict := admission.check_reopen(s, run):
             return conflict
         answers.drop_early(s, run, analysis.invalidates)
         _install_plan(s, run, command)
-        reopen.next_generation(s, run, command.note, change=analysis.change)
+        reopen.next_generation(s, run, command.note, command.from_step, analysis.change)
         return None
     if run.status != "queued":
         return _upgrade_live(s, run, command, analysis)

@@ -23,6 +23,7 @@ from graft.statuses import FINAL
 
 EXISTS = "exists"  # rejection for an id in use, possibly by a duplicate of the same request
 WAITING_FOR_KEY = "waits for its turn: the key `{}` is taken"
+KEY_HELD = "try again when that has ended"  # ends the rejection of a retry that needs a key
 
 
 def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
@@ -121,7 +122,7 @@ def check_reopen(s: State, run: Run) -> str | None:
     ]
     for key, owner in owners:
         if s.keys.held(key) >= concurrency.limit_of(s, key, owner):
-            return f"{concurrency.describe_holders(s, key)}: try again when that has ended"
+            return f"{concurrency.describe_holders(s, key)}: {KEY_HELD}"
     return None
 
 

@@ -81,7 +81,7 @@ def deployment_view(view: StateView, name: str, number: int = 0) -> DeploymentVi
         RunRetention(*version.retention),
     )
     versions = tuple(
-        VersionView(stored.number, stored.replaced, stored.deployed_at, stored.note, stored.plan)
+        VersionView(stored.number, stored.replaced, stored.deployed_at, stored.note, stored.plan, stored.base)
         for stored in reversed(deployment.versions)
     )
     triggers = trigger_views(view, name, deployment.current.triggers)

@@ -46,7 +46,7 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
-from graft.errors import StoreCorrupt, UnknownRun
+from graft.errors import StoreCorrupt, UnknownRun, unknown_step
 from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to
 from graft.plan import Node
@@ -354,7 +354,7 @@ class RunReader:
         run = self._run(run_id)
         key = self._paths.find(run.no, path)
         if key is None:
-            raise UnknownRun(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
+            raise unknown_step(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
         return self._values.out(*key)
 
     def map_items(self, run_id: str, path: str) -> MapView | None:
@@ -373,7 +373,7 @@ class RunReader:
         key = self._paths.find(run.no, path)
         step = None if key is None else self._values.step(*key)
         if key is None or step is None:
-            raise UnknownRun(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
+            raise unknown_step(f"run {run_id} has no step {path}", hint=f"see `graft show {run_id}`")
         out = msgspec.json.encode(self._values.out(*key)) if step.status == "succeeded" else None
         scope = self._values.scope(run.no, step.scope)
         node = self._paths.node(scope, step.ordinal)

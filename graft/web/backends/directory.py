@@ -14,13 +14,15 @@ import trio
 
 from graft.api.access import USER_PREFIX, TokenView
 from graft.api.membership import MemberView, RegionReport
-from graft.api.operations import Approve, Operation, Pause, Reject, Resume
+from graft.api.operations import Approve, Operation, Pause, Reject, Resume, Upgrade
 from graft.api.protocol import RunReader, Service
+from graft.app.analysis.outline import has_async_flow
 from graft.app.connection import Notify
 from graft.app.detached_client import open_detached
 from graft.app.location import Location
 from graft.app.shared_reads import SharedReads
 from graft.errors import Denied, RunConflict
+from graft.service.upgrades import check_approvals, check_async_approvals
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 
@@ -59,6 +61,11 @@ async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: 
     if isinstance(operation, Approve | Reject) and caller.user.startswith(USER_PREFIX):
         message = "an API token cannot answer an approval through `graft ui`, which would answer in its owner's name"
         raise Denied(message, reason="role", hint="use the sign-in link, or serve the API with `graft serve`")
+    if isinstance(operation, Upgrade) and caller.user.startswith(USER_PREFIX):  # the owner would apply its own rights
+        view = await service.get(operation.run_id, summarize=True)
+        check_approvals(view, operation.plan, caller.user, caller.service_roles)
+        if has_async_flow(view.plan):
+            check_async_approvals((template.plan for template in view.templates), caller.user, caller.service_roles)
     async with lock:  # a client sends one environment at a time
         await service.submit(operation)
         if not isinstance(operation, Pause) and (await service.summary(operation.run_id)).is_interrupted:

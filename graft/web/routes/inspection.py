@@ -11,7 +11,15 @@ from attrs import evolve
 from msgspec import Meta
 from starlette.responses import Response
 
-from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, OutlineQuery, RunAssessment, SampleQuery
+from graft.api.inspection import (
+    AssessmentQuery,
+    EventQuery,
+    ItemQuery,
+    OutlineQuery,
+    RunAssessment,
+    RunOutline,
+    SampleQuery,
+)
 from graft.api.protocol import RunReader
 from graft.app.analysis.inspection.flows import read_grid, read_trends
 from graft.app.analysis.inspection.records import (
@@ -31,6 +39,7 @@ from graft.app.analysis.inspection.runs import run_detail, run_graph
 from graft.app.analysis.inspection.steps import read_items, read_step
 from graft.app.analysis.inspection.timeline import read_explanation, read_timeline
 from graft.app.analysis.inspection.tree import read_shape
+from graft.app.run_versions import read_versions
 from graft.errors import AbsentValue, UsageError
 from graft.plan.tags import displayed
 from graft.platform.wall_clock import now_ms
@@ -59,7 +68,12 @@ async def _coalesce(call: Call, read: Callable[[], Awaitable[T]]) -> T:
 
 async def get_run(reader: RunReader, run_id: str) -> RunDetail:
     """Return the status, params and outputs of a run."""
-    return run_detail(await reader.inspect(OutlineQuery(run_id)), now_ms())
+    return await _read_detail(reader, await reader.inspect(OutlineQuery(run_id)))
+
+
+async def _read_detail(reader: RunReader, outline: RunOutline) -> RunDetail:
+    versions = await read_versions(reader, outline.view)
+    return evolve(run_detail(outline, now_ms()), version=versions.own, current_version=versions.current)
 
 
 async def get_graph(call: Call, reader: RunReader, run_id: str, path: StepPath = "", at: At | None = None) -> RunGraph:
@@ -143,7 +157,7 @@ async def stream_run(call: Call, run_id: str) -> Response:  # noqa: ASYNC124 - h
 
     async def poll(reader: RunReader, _cursor: str) -> Update:
         outline = await reader.inspect(OutlineQuery(run_id))
-        run, graph = run_detail(outline, now_ms()), run_graph(outline)
+        run, graph = await _read_detail(reader, outline), run_graph(outline)
         # Hooks, queue positions and a killed process change the state without an event.
         content = msgspec.json.encode((evolve(run, took_ms=0), [(node.status, node.reason) for node in graph.nodes]))
         cursor = f"{outline.seq}-{blake2b(content, digest_size=6).hexdigest()}"

@@ -42,6 +42,8 @@ class RunDetail:
         parent: For a hook, the run that triggered it.
         last_event: The `seq` of the latest event.
         cost: The cost of its finished attempts.
+        version: The deployed version that it uses, if that is a stored one.
+        current_version: The current version of its flow, if that is deployed.
     """
 
     run_id: str
@@ -72,6 +74,8 @@ class RunDetail:
     hooks: tuple[RunLink, ...]
     last_event: int
     cost: float
+    version: int | None = None
+    current_version: int | None = None
 
 
 @frozen

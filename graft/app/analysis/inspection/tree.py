@@ -15,7 +15,7 @@ from graft.api.runs import StepView
 from graft.app.analysis.inspection.records import StepNode
 from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes
 from graft.app.analysis.run_tree import RunTree
-from graft.errors import UnknownRun
+from graft.errors import unknown_step
 from graft.plan import Node
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import BAD, FINAL, INTERRUPTED, NEVER_STARTED
@@ -35,7 +35,7 @@ class OutlineTree(RunTree):
     def require(self, path: str) -> StepView:
         """Return a step, or raise UnknownRun."""
         if path not in self.steps:
-            raise UnknownRun(f"run {self.view.run_id} has no step {path[:200]}")
+            raise unknown_step(f"run {self.view.run_id} has no step {path[:200]}")
         return self.steps[path]
 
     def walk(self, scope: str = "", depth: int = 0) -> Iterator[tuple[StepView, int]]:

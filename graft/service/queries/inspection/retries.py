@@ -11,7 +11,7 @@ from graft.engine import Engine
 from graft.engine.driver.state.loader import Loader
 from graft.engine.operations.reopen import next_generation
 from graft.engine.records import NONE, UNDO
-from graft.errors import RunConflict, UnknownRun
+from graft.errors import RunConflict, unknown_step
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import FINAL, REOPENED
 
@@ -23,7 +23,7 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         raise RunConflict(f"run {run.id} has not finished")
     start = paths.find(run.no, path) if path else None
     if path and start is None:
-        raise UnknownRun(f"run {run.id} has no step {path[:200]}")
+        raise unknown_step(f"run {run.id} has no step {path[:200]}")
     if start is not None and (start[2] == UNDO or paths.subject(*start) != start):
         raise RunConflict(f"{path} undoes or checks another step", hint="name that step instead")
     engine = Engine()
