@@ -80,7 +80,12 @@ def decode(body: Body, decoder: Decoder) -> Any:
         case (("NaTType" | "NAType"), _):
             return pd.NaT if kind == "NaTType" else pd.NA
     with decoder.open(body) as file:
-        return _FORMATS[kind][1](SectionReader(file, decoder))
+        return read_payload(body, SectionReader(file, decoder))
+
+
+def read_payload(body: Body, reader: SectionReader) -> Any:
+    """Read a frame, a series, an index or an array."""
+    return _FORMATS[body["codec"].removeprefix("pandas.")][1](reader)
 
 
 def _write_frame(writer: SectionWriter, frame: Any) -> None:
@@ -95,7 +100,7 @@ def _write_frame(writer: SectionWriter, frame: Any) -> None:
 
 
 def _read_frame(reader: SectionReader) -> Any:
-    names = _read_index(reader)
+    names = reader.shared(_read_index)
     columns = {position: _as_series(_read_column(reader)) for position in range(len(names))}
     index = _read_index(reader)
     frame = pd.DataFrame(columns, index=pd.RangeIndex(len(index)), copy=False)
@@ -153,9 +158,9 @@ def _frequency_name(frequency: Any) -> Any:
 def _read_index(reader: SectionReader) -> Any:
     kind, name, detail = reader.header()
     if kind == "range":
-        return pd.RangeIndex(*detail, name=name)
+        return reader.select(pd.RangeIndex(*detail, name=name))
     if kind == "multi":
-        levels, codes = zip(*[(_read_index(reader), reader.array()) for _ in name], strict=True)
+        levels, codes = zip(*[(reader.shared(_read_index), reader.array()) for _ in name], strict=True)
         return pd.MultiIndex(levels, codes, names=name, verify_integrity=False)
     array = _read_column(reader)
     index = pd.Index(array, dtype=array.dtype, name=name, copy=False, tupleize_cols=False)
@@ -209,7 +214,7 @@ def _read_column(reader: SectionReader) -> Any:
         case ["masked", name]:
             return pd.api.types.pandas_dtype(name).construct_array_type()(reader.array(), reader.array())
         case ["categorical", ordered]:
-            return pd.Categorical.from_codes(reader.array(), _read_index(reader), ordered)
+            return pd.Categorical.from_codes(reader.array(), reader.shared(_read_index), ordered)
         case ["zoned", zone]:
             return pd.array(reader.array(), copy=False).tz_localize("UTC").tz_convert(decode_zone(zone))
         case ["period", name]:
@@ -220,11 +225,11 @@ def _read_column(reader: SectionReader) -> Any:
             dense = reader.array()
             return pd.arrays.SparseArray(dense, kind=kind, dtype=pd.SparseDtype(dense.dtype, fill_value))
         case ["string", storage, uses_na]:
-            values = reader.array() if storage == "python" else codecs_of("pyarrow").read_column(reader.file)
+            values = reader.array() if storage == "python" else reader.arrow_column()
             dtype = pd.StringDtype(storage) if uses_na else pd.StringDtype(storage, na_value=np.nan)
             return pd.array(values, dtype) if storage == "python" else dtype.__from_arrow__(values)
         case ["arrow"]:
-            return pd.arrays.ArrowExtensionArray(codecs_of("pyarrow").read_column(reader.file))
+            return pd.arrays.ArrowExtensionArray(reader.arrow_column())
         case header:
             raise ValueError(f"unknown column format {header}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import msgspec
@@ -10,12 +11,13 @@ import numpy as np
 from numpy.lib.format import descr_to_dtype, dtype_to_descr
 
 from graft.values.encoding import JSON_SCALARS
+from graft.values.registry import codecs_of
 
 if TYPE_CHECKING:
     from graft.values.decoding import Decoder
     from graft.values.encoding import Encoder
 
-_PREFIX_BYTES: Final = 8
+PREFIX_BYTES: Final = 8
 
 
 class SectionWriter:
@@ -29,7 +31,7 @@ class SectionWriter:
 
     def _json(self, value: Any) -> None:
         data = msgspec.json.encode(value)
-        self.file.write(len(data).to_bytes(_PREFIX_BYTES, "little"))
+        self.file.write(len(data).to_bytes(PREFIX_BYTES, "little"))
         self.file.write(data)
 
     def array(self, array: Any) -> None:
@@ -47,20 +49,33 @@ class SectionWriter:
 
 
 class SectionReader:
-    """The reader for `SectionWriter`."""
+    """The reader for `SectionWriter`. `graft.values.tables.sections` has one that reads only some rows."""
 
     def __init__(self, file: Any, decoder: Decoder) -> None:
         self.file, self._decoder = file, decoder
 
     def header(self) -> Any:
-        data = self.file.read(int.from_bytes(self.file.read(_PREFIX_BYTES), "little"))
+        data = self.file.read(int.from_bytes(self.file.read(PREFIX_BYTES), "little"))
         values = msgspec.json.decode(data)
         return self._decoder.decode(values) if b"{" in data else values
+
+    def shared(self, read: Callable[[SectionReader], Any]) -> Any:
+        """Read sections that do not have an item for each row, such as column names and categories."""
+        return read(self)
+
+    def select(self, values: Any) -> Any:
+        """Return the rows that are being read, of a sequence that has no section."""
+        return values
+
+    def arrow_column(self) -> Any:
+        return codecs_of("pyarrow").read_column(self.file)
 
     def array(self) -> Any:
         """Read a numpy array into new, writable memory."""
         description, shape, order = self.header()
-        dtype = descr_to_dtype(description)
+        return self._items(descr_to_dtype(description), shape, order)
+
+    def _items(self, dtype: Any, shape: list[int], order: Any) -> Any:
         if dtype.hasobject:
             flat = np.fromiter(self.header(), object, math.prod(shape)).astype(dtype, copy=False)
             return flat.reshape(shape, order=order)

@@ -1,0 +1,1 @@
+"""Bounded previews of results and artifacts, and downloads of the tables in results."""
