@@ -64,11 +64,11 @@ class StoredRuns(StateReader):
         is_running = has_scheduler(self._data)
         return [evolve(schedule, has_scheduler=is_running) for schedule in await super().schedules()]
 
-    async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
+    async def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         from graft.service.queries.history import FILES
         from graft.storage.blobs import BlobDirectory
 
-        for chunk in BlobDirectory(Path(self._data) / FILES).read(sha256):
+        for chunk in BlobDirectory(Path(self._data) / FILES).read(sha256, offset):
             yield chunk
 
     async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:

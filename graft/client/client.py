@@ -359,6 +359,16 @@ class Client:
             raise AbsentValue(f"step {path} has no result: its status is {step.status}")
         return msgspec.json.decode(step.out)
 
+    async def stored_result(self, run_id: str, path: str = "") -> bytes:
+        """Return the JSON of a step's result, or of the run's outputs, without downloading its large parts.
+
+        Those are references to stored files. A missing result is `null`.
+        """
+        if path:
+            return (await self._request("step", run_id=run_id, path=path, references=True, stale=False)).out or b"null"
+        run = await self._request("get", run_id=run_id, around="", brief=True, references=True, stale=False)
+        return msgspec.json.encode(run.outputs)
+
     async def map_items(self, run_id: str, path: str) -> MapView | None:
         """Return the items of the map at `path`, or None if they are not known yet or there is no such map."""
         with suppress(UnknownRun):
@@ -435,9 +445,9 @@ class Client:
     async def artifacts(self, run_id: str, *, stale: bool = False) -> Sequence[ArtifactView]:
         """List the files that the steps of a run stored. Download them with `file`."""
 
-    def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
-        """Yield the contents of a stored file in chunks. The client does not verify the hash."""
-        return read_file(self._call, sha256)
+    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        """Yield the contents of a stored file in chunks, from `offset` on. The client does not verify the hash."""
+        return read_file(self._call, sha256, offset)
 
     async def events(self, run_id: str, after: int = 0, *, step: str = "", stale: bool = False) -> Sequence[EventView]:
         """Return the history of a run, oldest first.

@@ -15,9 +15,8 @@ from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
 
 
-def read_file(calls: ClientCalls, sha256: str) -> AsyncGenerator[bytes, None]:
+def read_file(calls: ClientCalls, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
     """Yield a stored file, resuming at the current offset if the stream breaks."""
-    offset = 0
 
     async def pump(channel: Channel, send: trio.MemorySendChannel[bytes]) -> None:
         nonlocal offset

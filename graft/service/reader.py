@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+import msgspec
 from attrs import evolve
 
 from graft.api.interaction import MAX_WAIT_SECONDS, PublishedView, StreamPage
@@ -136,9 +137,16 @@ class StateReader(ABC):
     async def output(self, run_id: str, path: str) -> Any:
         return await load_value(self._history.stored_output(self._stored(run_id), path), self.file)
 
+    async def stored_result(self, run_id: str, path: str = "") -> bytes:
+        from graft.api.inspection import OutlineQuery
+
+        if path:
+            return self._history.step_result(self._stored(run_id), path).out or b"null"
+        return msgspec.json.encode((await self._history.inspect(OutlineQuery(self._stored(run_id)))).view.outputs)
+
     @abstractmethod
-    def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
-        """Yield the contents of a stored file."""
+    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+        """Yield the contents of a stored file from `offset` on."""
 
     async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
         await self._wait_beyond(run_id, STATE_TOPIC, after, wait_seconds)

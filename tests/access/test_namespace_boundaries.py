@@ -211,6 +211,8 @@ async def check_owner_access(teams, home, issued):
     failed = {route.name: response.text for route, response in responses.items() if not response.is_success}
     if home != "default":
         assert "forbidden" in failed.pop("get_regions")  # needs a cluster-wide role
+    for name in ("preview_table", "download_table"):
+        assert "there is no table" in failed.pop(name)
     # These do not apply to the arguments.
     assert failed.keys() <= {"get_approval_form", "list_items", "get_flow_changes", "get_file_diff"}, failed
 

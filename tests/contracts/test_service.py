@@ -4,6 +4,7 @@ import inspect
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import msgspec
 import pytest
 import trio
 from attrs import evolve
@@ -236,6 +237,8 @@ async def test_reading_a_finished_run(harness):
         assert (await reader.summary("r")).status == "succeeded"
         assert (await reader.step("r", "each[1]")).out == b"1"
         assert await reader.output("r", "each") == [0, 1]
+        assert await reader.stored_result("r", "each") == b"[0,1]"
+        assert msgspec.json.decode(await reader.stored_result("r")) == run.outputs
         assert (await reader.map_items("r", "each")).total == 2
         assert await reader.map_items("r", "write") is await reader.map_items("r", "missing") is None
         assert not await reader.progress("r")
@@ -251,6 +254,7 @@ async def test_reading_a_finished_run(harness):
             assert [line.text async for line in reader.logs("r", follow=follow) if line.stream == "out"] == ["hello"]
         (artifact,) = await reader.artifacts("r")
         assert await collect(reader.file(artifact.sha256)) == [b"hello\n"]
+        assert await collect(reader.file(artifact.sha256, 2)) == [b"llo\n"]
         assert [result.node for result in await reader.cached("f")] == ["f/lookup"]
         assert [pool.limit for pool in await reader.resources() if pool.kind == "pool"] == [2]
 

@@ -4,11 +4,17 @@ import io
 import pickle
 import sys
 
+import psutil
 import pyarrow.parquet as pq
 import pytest
 
+from graft.api.runs import END_CURSOR
 from graft.web.previews import converter
 from graft.web.previews.files import HEAD_BYTES, preview_file
+from graft.web.previews.results import find_tables
+from graft_dsl import compile_text
+from tests.support.waiting import until
+from tests.support.web_cluster import web_cluster
 
 TASKS = """
 import dataclasses, fractions
@@ -18,7 +24,7 @@ import numpy as np, pandas as pd
 class Split:
     rows: object
 
-def frame(): return pd.DataFrame({"n": range(200_000), "text": "=1"})
+def frame(): return pd.DataFrame({"n": range(2_000_000), "text": "=1"})
 def nested(): return {"a/b": [Split(np.arange(3))], "n": 1, "eye": np.eye(2, dtype=int)}
 def spilled(): return {"text": "x" * 2_000_000, "array": np.arange(2)}
 def pickled(): return range(3)
@@ -32,17 +38,51 @@ async def run_task(api, name, options=""):
     assert (await api.service.summary("r")).status == "succeeded"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_frame_has_a_preview_and_downloads(api):
     await run_task(api, "frame")
     [table] = (await api.read("/runs/r/tables", path="a"))["items"]
-    assert (table["pointer"], table["type"], table["rows"]) == ("", "pandas.DataFrame", 200_000)
+    assert (table["pointer"], table["type"], table["rows"]) == ("", "pandas.DataFrame", 2_000_000)
     preview = await api.read("/runs/r/tables/preview", pointer="/out")
     assert [(column["name"], column["is_numeric"]) for column in preview["columns"]] == [("n", True), ("text", False)]
     assert preview["rows"] == [[str(n), "=1"] for n in range(50)]
     response = await api.get("/runs/r/tables/download?path=a&format=parquet")
     assert 'filename="r-a.parquet"' in response.headers["content-disposition"]
-    assert pq.read_table(io.BytesIO(response.content))["n"].to_pylist() == list(range(200_000))
+    assert pq.read_table(io.BytesIO(response.content))["n"].to_pylist() == list(range(2_000_000))
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with web_cluster(tmp_path, settings={"encryption.key": "k" * 32}) as cluster:
+        yield cluster
+
+
+@pytest.mark.release
+async def test_every_member_and_a_client_read_an_encrypted_frame(cluster, tmp_path):
+    (tmp_path / "preview_tasks.py").write_text(TASKS)
+    plan = compile_text("graft = 1\nname = 'f'\nnodes.a.python = 'preview_tasks:frame'", base=tmp_path).plan
+    async with cluster.client() as client:
+        await client.start(plan, base=tmp_path, run_id="r")
+        async for _ in client.watch("r", END_CURSOR):
+            pass
+        body, converters = (await find_tables(client, "r", "a"))[0][""], converter.Converters()
+        assert (await converters.preview(client, body)).rows[49] == ("49", "=1")
+        async with converters.open_download(client) as process:
+            data = b"".join([chunk async for chunk in process.convert(body, "parquet")])
+        assert pq.read_table(io.BytesIO(data))["n"].to_pylist() == list(range(2_000_000))
+    (tmp_path / "a/files" / body["blob"]["sha256"]).unlink(missing_ok=True)
+    for name in cluster.names:
+        async with cluster.api(name) as api:
+            assert (await api.get("/runs/r/tables/preview?path=a")).json()["rows"][49] == ["49", "=1"]
+
+    def processes():
+        children = psutil.Process(cluster.processes["a"].pid).children()
+        return [child for child in children if "graft.values.tables" in child.cmdline()]
+
+    async with cluster.api("a") as api, api.stream("GET", "/runs/r/tables/download?path=a") as response:
+        assert response.status_code == 200
+        [process] = processes()
+    await until(lambda: not process.is_running())  # an abandoned download stops
 
 
 async def test_nested_tables_are_listed_and_are_part_of_the_download(api):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from hashlib import blake2b
 from typing import Annotated, Literal, TypeVar
 
@@ -40,14 +40,11 @@ from graft.app.analysis.inspection.steps import read_items, read_step
 from graft.app.analysis.inspection.timeline import read_explanation, read_timeline
 from graft.app.analysis.inspection.tree import read_shape
 from graft.app.run_versions import read_versions
-from graft.errors import AbsentValue, UsageError
-from graft.plan.tags import displayed
+from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, STATUSES
 from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message
-from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit
-from graft.web.responses import BINARY, download
 from graft.web.routing import Call, Route
 
 T = TypeVar("T")
@@ -84,19 +81,6 @@ async def get_graph(call: Call, reader: RunReader, run_id: str, path: StepPath =
 async def get_step(call: Call, reader: RunReader, run_id: str, path: StepPath, at: At | None = None) -> StepDetail:
     """Return the inputs, result, attempts and artifacts of a step, and the reasons for its status."""
     return await _coalesce(call, lambda: read_step(reader, run_id, path, at))
-
-
-async def download_output(reader: RunReader, run_id: str, path: StepPath) -> Response:  # noqa: ASYNC124 - awaited
-    """Download the complete result of a step as JSON."""
-
-    async def chunks() -> AsyncGenerator[bytes, None]:
-        try:
-            output = await reader.output(run_id, path)
-        except AbsentValue:
-            raise not_found(f"step {path} has no result, because it has not succeeded") from None
-        yield msgspec.json.encode(displayed(output))
-
-    return download(chunks(), f"{run_id}-{path}.json")
 
 
 async def list_items(
@@ -198,7 +182,6 @@ ROUTES = (
     Route("GET", "/runs/{run_id}", get_run, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/graph", get_graph, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/step", get_step, "Workflows/Step"),
-    Route("GET", "/runs/{run_id}/step/output", download_output, "Workflows/Step", media_type=BINARY),
     Route("GET", "/runs/{run_id}/items", list_items, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/events", list_events, "Workflows/Events"),
     Route("GET", "/runs/{run_id}/history", get_history, "Workflows/Events"),

@@ -1,13 +1,14 @@
 import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, unwrap } from "../api/client";
-import { Async, Facts, Json, StatusBadge } from "../components";
+import { Async, Facts, StatusBadge } from "../components";
 import { formatTime } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import { Artifacts } from "./Artifacts";
 import { ErrorTree } from "./Errors";
 import { Pager, usePaging } from "./paging";
 import { Section, Values } from "./parts";
+import { Result } from "./previews/Result";
 import { forRun, liveKey, type Run } from "./resources";
 
 function RunArtifacts({ runId }: { runId: string }) {
@@ -69,7 +70,7 @@ export function DetailsView({ run }: { run: Run }) {
             </Section>
           )}
           <Section title="Outputs">
-            {run.outputs == null ? <p className="muted">None</p> : <Json value={run.outputs} />}
+            {run.outputs == null ? <p className="muted">None</p> : <Result value={run.outputs} at={run.ended_at} />}
           </Section>
           <Section title="Artifacts">
             <RunArtifacts runId={run.run_id} />

@@ -1,11 +1,12 @@
 import { Download } from "lucide-react";
 import type { Schemas } from "../../api/client";
-import { Code, Facts, Json, Message, Time } from "../../components";
+import { Code, Facts, Message, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
 import { Artifacts } from "../Artifacts";
 import { ErrorTree } from "../Errors";
 import { useRunLocation } from "../location";
 import { Causes, describeCounts, Section, Values } from "../parts";
+import { Result } from "../previews/Result";
 import { resourceUrl } from "../resources";
 import { Attempts, causesOfStatus } from "./Attempts";
 
@@ -25,7 +26,11 @@ function Output({ detail: { step, has_output, output, output_note } }: Props) {
   );
   return (
     <Section title="Output" action={download}>
-      {output_note ? <p className="muted">{output_note}</p> : <Json value={output} />}
+      {has_output ? (
+        <Result value={output} note={output_note} path={step.path} at={step.ended_at} />
+      ) : (
+        <p className="muted">{output_note}</p>
+      )}
     </Section>
   );
 }
@@ -83,7 +88,7 @@ export function StepOverview({ detail }: Props) {
       {(detail.has_output || detail.output_note) && <Output detail={detail} />}
       {artifacts.length > 0 && (
         <Section title="Artifacts">
-          <Artifacts artifacts={artifacts} />
+          <Artifacts artifacts={artifacts} opened={3} />
         </Section>
       )}
       {attempts.length > 0 && (
