@@ -4,20 +4,23 @@ import io
 import pickle
 import sys
 
+import numpy as np
 import psutil
 import pyarrow.parquet as pq
+import pydantic
 import pytest
 
 from graft.api.runs import END_CURSOR
+from graft.values import encode
 from graft.web.previews import converter
 from graft.web.previews.files import HEAD_BYTES, preview_file
-from graft.web.previews.results import find_tables
+from graft.web.previews.results import MarkedResult, find_tables
 from graft_dsl import compile_text
 from tests.support.waiting import until
 from tests.support.web_cluster import web_cluster
 
 TASKS = """
-import dataclasses, fractions
+import dataclasses
 import numpy as np, pandas as pd
 
 @dataclasses.dataclass
@@ -93,6 +96,13 @@ async def test_nested_tables_are_listed_and_are_part_of_the_download(api):
     assert await api.read("/runs/r/step/output", path="a") == expected
     for route in ("r/tables?path=b", "x/tables", "r/tables/preview?pointer=/n", "r/tables/download?path=a"):
         assert (await api.get(f"/runs/{route}")).status_code == 404, route
+
+
+def test_a_table_in_a_model_is_found():
+    class Report(pydantic.BaseModel, arbitrary_types_allowed=True):
+        weights: np.ndarray
+
+    assert list(MarkedResult(encode({1: Report(weights=np.eye(2))})).tables()) == ["/1/weights"]
 
 
 async def test_a_spilled_result_is_searched_up_to_a_limit(api, monkeypatch):

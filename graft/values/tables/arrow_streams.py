@@ -26,7 +26,7 @@ _PREFIX_BYTES: Final = 4
 _VIEW: Final = np.dtype([("size", "<i4"), ("prefix", "V4"), ("buffer", "<i4"), ("offset", "<i4")])
 _INLINE_VIEW_BYTES: Final = 12
 _MAX_GAP_BYTES: Final = 4096  # between strings that are read together
-_OFFSET_TYPES: Final = {
+_OFFSET_TYPES: Final[dict[type, Any]] = {
     **dict.fromkeys((pa.StringArray, pa.BinaryArray, pa.ListArray, pa.MapArray), np.dtype("<i4")),
     **dict.fromkeys((pa.LargeStringArray, pa.LargeBinaryArray, pa.LargeListArray), np.dtype("<i8")),
 }
@@ -110,7 +110,7 @@ class ArrowStream:
 
     def _contents(self, array: Any, buffers: list[Any], start: int, stop: int) -> tuple[list[Any], list[Any] | None]:
         """Return the buffers after the validity bitmap, and the children, for a slice of a hollow array."""
-        if dtype := _OFFSET_TYPES.get(type(array)):
+        if (dtype := _OFFSET_TYPES.get(type(array))) is not None:
             offsets = np.frombuffer(self._bits(buffers[0], start, stop + 1, 8 * dtype.itemsize), dtype)
             rebased, first, last = offsets - offsets[0], int(offsets[0]), int(offsets[-1])
             if array.type.num_fields:

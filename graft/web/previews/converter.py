@@ -63,7 +63,7 @@ class Converter:
     async def convert(self, body: Body, output: Output) -> AsyncGenerator[bytes, None]:
         """Yield the output for a table. Raises HttpError or StorageError."""
         blob = Blob(self._reader, body["blob"]["sha256"] if "blob" in body else "")
-        fields = {name: body[name] for name in ("codec", "length", "data", "blob") if name in body}
+        fields: Body = {name: body[name] for name in ("codec", "length", "data", "blob") if name in body}
         await self._send(protocol.JOB, msgspec.json.encode(Job(fields, output)))
         while True:
             kind, size = HEADER.unpack(await self._receive(HEADER.size))

@@ -14,7 +14,7 @@ from graft.api.protocol import RunReader
 from graft.api.spilled_values import limit_to_response, load_json
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.errors import UsageError
-from graft.plan.tags import Body, displayed, has_tags, map_children, may_hold_tags, tag_body
+from graft.plan.tags import TAG, Body, displayed, has_tags, map_children, may_hold_tags, tag_body
 from graft.values.tables.protocol import TABLE_CODECS
 
 
@@ -27,8 +27,13 @@ class MarkedResult:
 
     def _mark(self, value: Any, _: None = None) -> Any:
         body = tag_body(value)
-        if body is None or body["codec"] not in TABLE_CODECS or "module" in body:
+        if body is None:
             return map_children(self._mark, value)
+        if body["codec"] not in TABLE_CODECS or "module" in body:
+            count, marked = len(self._tables), map_children(self._mark, body)
+            if len(self._tables) > count and tag_body(body.get("json")):
+                del marked["json"]  # a model with a table has no JSON form, so its fields are used
+            return {TAG: marked}
         marker = f"{self._prefix}{len(self._tables)}"
         self._tables[marker] = body
         return marker
