@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from attrs import frozen
+from attrs import field, frozen
 
 from graft.api.timestamps import iso
 
@@ -29,6 +29,7 @@ class RunQuery:
         where: An expression tree over `FIELDS`.
         search: Words that must occur in the run.
         live: Match only unfinished runs.
+        with_params: Fill `RunPage.params`.
     """
 
     prefix: str = ""
@@ -37,6 +38,7 @@ class RunQuery:
     where: Any = None
     search: str = ""
     live: bool = False
+    with_params: bool = False
 
     @property
     def is_search(self) -> bool:
@@ -46,10 +48,16 @@ class RunQuery:
 
 @frozen
 class RunPage:
-    """A page of matching runs. `below` is the cursor of the next page, or None at the end."""
+    """A page of matching runs.
+
+    Attributes:
+        below: The cursor of the next page, or None at the end.
+        params: By run id, the params that are not secret, as abbreviated text. Older members omit them.
+    """
 
     runs: list[RunSummary]
     below: int | None
+    params: Mapping[str, dict[str, str]] = field(factory=dict)
 
 
 class RunDetails(msgspec.Struct, frozen=True):
@@ -67,8 +75,10 @@ class RunDetails(msgspec.Struct, frozen=True):
 class CandidateRun:
     """A run that is being matched against a query. Details load lazily. `now` is Unix time in milliseconds."""
 
-    def __init__(self, summary: RunSummary, read: Callable[[], RunDetails], now: int) -> None:
-        self.summary, self.now, self._read = summary, now, read
+    def __init__(
+        self, summary: RunSummary, read: Callable[[], RunDetails], read_causes: Callable[[], str], now: int
+    ) -> None:
+        self.summary, self.now, self._read, self.read_causes = summary, now, read, read_causes
 
     @cached_property
     def details(self) -> RunDetails:

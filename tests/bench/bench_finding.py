@@ -20,7 +20,7 @@ import trio
 
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.app.analysis.run_filter import parse_filter
+from graft.app.analysis.run_filter import parse_filter, time_range_filter
 from graft.engine.records import BY_TABLE, NONE, PARAMS, RUN_TABLES, decode_record, encode_record, id_key, run_key
 from graft.interfaces import Change, WriteBatch
 from graft.member.embedded.engine import open_embedded
@@ -49,6 +49,7 @@ QUERIES = {
     "one order": RunQuery(where=parse_filter("params.order == 'ord_777'")),
     "newest 50 with two words": RunQuery(search="connection refused"),
     "one order, by its word": RunQuery(search="ord_777"),
+    "a day without runs": RunQuery(where=time_range_filter(86_400_000, 2 * 86_400_000)),
 }
 
 

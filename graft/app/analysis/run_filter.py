@@ -1,17 +1,45 @@
-"""Run filters: flow-language expressions over the fields of a run, as in `--where EXPR`."""
+"""Filters and sort orders for runs. A filter is a flow-language expression over their fields, as in `--where EXPR`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from graft.api.run_query import FIELDS
+from graft.api.timestamps import iso
 from graft.errors import UsageError
 from graft.statuses import APPROVAL
 
 if TYPE_CHECKING:
-    from graft.api.runs import InboxItem
+    from graft.api.runs import InboxItem, RunSummary
 MAX_REASONS = 3  # waiting steps to list per run
+
+RunOrder = Literal["newest", "oldest", "longest", "shortest"]
+"""The orders of a list of runs. Only `newest` is the stored order, so the others read every match."""
+
+_SORT_VALUES: Final[dict[RunOrder, Callable[[RunSummary, int], int]]] = {
+    "oldest": lambda run, now: run.started_at,
+    "longest": lambda run, now: -run.took_ms(now),
+    "shortest": lambda run, now: run.took_ms(now),
+}
+
+
+def sort_key(order: RunOrder, now: int, run: RunSummary) -> tuple[int, str]:
+    """Return a run's unique position in an order other than `newest`. `now` is Unix time in milliseconds."""
+    return _SORT_VALUES[order](run, now), run.run_id
+
+
+def time_range_filter(since: int | None, until: int | None) -> Any:
+    """Return a filter for the runs that started in `[since, until)`, in Unix milliseconds. Raises UsageError."""
+    if since is not None and until is not None and since > until:
+        raise UsageError("the time range ends before it starts")
+
+    def bound(operator: str, timestamp: int | None) -> Any:
+        return (
+            None if timestamp is None else ("compare", ("var", "started_at"), ((operator, ("const", iso(timestamp))),))
+        )
+
+    return combine_filters(bound(">=", since), bound("<", until))
 
 
 def parse_filter(text: str) -> Any:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import sqlite3  # imported lazily at run time
 
 DIRECTORY: Final = "search"  # in the data directory
-FILE: Final = "runs-1.sqlite"  # includes the schema version; other versions are ignored
+FILE: Final = "runs-2.sqlite"  # the version changes with the schema or the terms; the owner deletes other versions
 HASHED_FILE: Final = "hashed-" + FILE
 PAGE_SIZE: Final = 200  # runs per lookup
 BUSY_SECONDS: Final = 1.0
@@ -82,6 +82,9 @@ class RunIndex:
         try:
             if create:
                 directory.mkdir(mode=0o700, exist_ok=True)
+                for other in list(directory.glob("*runs-*.sqlite*")):
+                    if FILE not in other.name:
+                        other.unlink(missing_ok=True)
             self._connection = sqlite3.connect(
                 f"{file.absolute().as_uri()}?mode={'rwc' if create else 'rw'}",
                 uri=True,
@@ -167,8 +170,12 @@ class RunIndex:
             connection.execute("pragma wal_checkpoint(truncate)")
 
     def lookup(self, terms: Iterable[str], below: int, floor: int) -> CandidatePage:
-        """Return the newest page of runs numbered in `[floor, below)` that contain all `terms`."""
-        expression = " AND ".join(f'"{self._stored(term)}"' for term in terms)
+        """Return the newest page of runs numbered in `[floor, below)` that contain all `terms`.
+
+        A term may list alternatives, separated by spaces.
+        """
+        choices = (" OR ".join(f'"{word}"' for word in self._stored(term).split(" ")) for term in terms)
+        expression = " AND ".join(f"({choice})" for choice in choices)
         query = "select rowid from runs where runs match ? and rowid < ? and rowid >= ? order by rowid desc limit ?"
         with self._locked() as connection:
             numbers = [run for (run,) in connection.execute(query, (expression, below, floor, PAGE_SIZE))]

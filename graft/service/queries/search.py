@@ -1,27 +1,41 @@
-"""Matching of runs against search words and `--where` expressions."""
+"""Matching of runs against search words and `--where` expressions.
+
+The index holds only sets of terms, so it covers start times with nested buckets: a run has one term for each bucket
+size, and a time range becomes a choice among the few buckets that tile it.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
 from typing import Any, Final
 
 from graft.api.run_query import FIELDS, CandidateRun, RunDetails, RunQuery
-from graft.engine.driver.state.reasons import plain_reason
+from graft.api.timestamps import iso
+from graft.engine.driver.state.reasons import brief_value, plain_reason
 from graft.engine.driver.state.view import RunHead, StateView
-from graft.engine.records import Run
+from graft.engine.records import Run, decode_record, run_key
 from graft.errors import ExpressionError, UsageError
 from graft.expressions import Tree, compile_tree, walk
 from graft.ids import HOOK_MARK
 from graft.namespaces import unqualified
+from graft.plan import ErrorRecord
 from graft.plan.codec import frozen as without_lists
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
+from graft.plan.tags import displayed
 
 _WORD: Final = re.compile(r"\w+")
-MAX_TEXT: Final = 20_000  # searchable characters per run
+MAX_TEXT: Final = 20_000  # searchable characters per run, and again for its causes
+MAX_CAUSE_ROWS: Final = 2000  # the scopes, and again the steps, that are read for the causes of a run
+MAX_LISTED_PARAMS: Final = 20
+MAX_LISTED_TEXT: Final = 80  # characters
 TABLES: Final = ("params", "labels")
+BUCKET_BITS: Final = range(22, 46, 4)  # a bucket spans 2**bits ms, from 70 minutes to 139 years
+END_OF_TIME: Final = 1 << BUCKET_BITS.stop
 
 
 def tokenize(text: str) -> list[str]:
@@ -49,15 +63,59 @@ def _scalars(value: Any) -> Iterator[str]:
                 yield str(one)
 
 
-def run_details(view: StateView, run: Run) -> RunDetails:
-    plan = view.plan_of(run).plan
+def _public_params(view: StateView, run: Run) -> dict[str, Any]:
+    """Return the params that are not secret, in the order of their declaration."""
     stored = None if run.caller else view.params(run.no, 0)  # a hook's params describe its parent run
     values: Mapping[str, Any] = {} if stored is None else with_json_forms(decode_stored(stored))
-    values = {name: value for name, value in values.items() if not is_spilled(value)}
-    public = {param.name: values[param.name] for param in plan.root.params if not param.secret and param.name in values}
+    declared = view.plan_of(run).plan.root.params
+    return {param.name: values[param.name] for param in declared if not param.secret and param.name in values}
+
+
+def listed_params(view: StateView, run_id: str) -> dict[str, str]:
+    """Return a run's params for `RunPage.params`. A run that has just been removed has none."""
+    run = view.run_by_id(run_id)
+    params = {} if run is None else _public_params(view, run)
+    return {name: _abbreviate(value) for name, value in islice(params.items(), MAX_LISTED_PARAMS)}
+
+
+def _abbreviate(value: Any) -> str:
+    shown = displayed(value)
+    text = shown if isinstance(shown, str) else brief_value(value)
+    return text if len(text) <= MAX_LISTED_TEXT else text[: MAX_LISTED_TEXT - 1] + "…"
+
+
+def run_details(view: StateView, run: Run) -> RunDetails:
+    plan = view.plan_of(run).plan
+    public = {name: value for name, value in _public_params(view, run).items() if not is_spilled(value)}
     leaves = [] if run.error is None else list(run.error.leaves())
     text = "; ".join(f"{leaf.title} {leaf.detail}".strip() for leaf in leaves)
     return RunDetails(public, dict(plan.labels), leaves[0].type if leaves else "", text)
+
+
+def run_causes(view: StateView, run: Run) -> str:
+    """Return the searchable text of the errors in a run, with their causes, including the tolerated ones."""
+    errors = [*([] if run.error is None else [run.error]), *_tolerated_errors(view, run)]
+    for error in errors:  # the list grows, since causes can nest too deeply for recursion
+        errors += error.cause
+    # Titles come first, so that long tracebacks cannot displace them.
+    texts = [*(f"{error.type} {error.title}" for error in errors), *(error.detail for error in errors)]
+    return " ".join(dict.fromkeys(texts))[:MAX_TEXT]
+
+
+def _tolerated_errors(view: StateView, run: Run) -> list[ErrorRecord]:
+    """Return the errors that did not fail a run. A map's scope holds its first few, which saves reading its items."""
+    if not run.tolerated:
+        return []
+
+    def records(table: str) -> Iterator[Any]:
+        rows = view.pages(table, run_key(run.no), run_key(run.no + 1), group=run_key(run.no))
+        return (decode_record(table, data) for _, data in islice(rows, MAX_CAUSE_ROWS))
+
+    maps = (scope for scope in records("scopes") if scope.kind == "map" and scope.outcome in ("", "succeeded"))
+    errors = [error for scope in maps for error in scope.errors]
+    if len(errors) != run.tolerated:
+        errors += (step.error for step in records("steps") if step.is_tolerated and step.error is not None)
+    return errors
 
 
 def _equality_term(name: str, value: Any) -> str | None:
@@ -76,31 +134,73 @@ def _hash_term(fact: str) -> str:
     return "x" + blake2b(fact.encode(errors="replace"), digest_size=8).hexdigest()
 
 
-def index_terms(run: Run, details: RunDetails) -> set[str]:
-    """Return the index terms of a finished run: its words and its comparable fields."""
+def index_terms(view: StateView, run: Run) -> set[str]:
+    """Return the index terms of a finished run: its words, its comparable fields and its start time."""
+    details = run_details(view, run)
     flow, schedule = unqualified(run.name), unqualified(run.schedule)
     fields = {"status": run.status, "name": flow, "schedule": schedule, "error.type": details.error_type}
     fields |= {f"params.{name}": value for name, value in details.params.items()}
     fields |= {f"labels.{name}": value for name, value in details.labels.items()}
     facts = {term for name, value in fields.items() if (term := _equality_term(name, value)) is not None}
-    return facts.union(tokenize(searched_text(run.id, run.name, plain_reason(run.reason), details)))
+    facts.update(_bucket_term(bits, run.started_wall >> bits) for bits in BUCKET_BITS)
+    text = searched_text(run.id, run.name, plain_reason(run.reason), details)
+    return facts.union(tokenize(text), tokenize(run_causes(view, run)))
+
+
+def _bucket_term(bits: int, number: int) -> str:
+    return f"t{bits}_{number:x}"
+
+
+def _range_term(first: int, last: int) -> str:
+    """Return a term that every run has if it started between two timestamps, inclusive."""
+    buckets, start = [], first >> BUCKET_BITS[0] << BUCKET_BITS[0]
+    while start <= last or not buckets:
+        fitting = (bits for bits in BUCKET_BITS if start % (1 << bits) == 0 and start + (1 << bits) <= last + 1)
+        bits = max(fitting, default=BUCKET_BITS[0])
+        buckets.append(_bucket_term(bits, start >> bits))
+        start += 1 << bits
+    return " ".join(buckets)
+
+
+def _conjuncts(tree: Tree) -> Iterator[Tree]:
+    """Yield the conditions that must all hold for the expression to be true."""
+    match tree:
+        case ("and", *parts):
+            for part in parts:
+                yield from _conjuncts(part)
+        case _:
+            yield tree
+
+
+def _start_range(tree: Tree) -> tuple[int, int]:
+    """Return inclusive bounds on the start time of every matching run."""
+    first, last = 0, END_OF_TIME - 1
+    for condition in _conjuncts(tree):
+        match condition:
+            case ("compare", ("var", "started_at"), ((">" | ">=" | "<" | "<=" as operator, ("const", str(text))),)):
+                if (bound := _timestamp(text)) is not None:
+                    first, last = (max(first, bound), last) if ">" in operator else (first, min(last, bound))
+    return first, last
+
+
+def _timestamp(text: str) -> int | None:
+    """Return the time that `text` denotes, if comparing it as a string with `started_at` compares the times."""
+    try:
+        wall = round(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp() * 1000)
+    except ValueError:
+        return None
+    return wall if 0 <= wall < END_OF_TIME and (iso(wall) or "").startswith(text) else None
 
 
 def _required_terms(tree: Tree) -> Iterator[str]:
     """Yield the terms that every matching run must have, based on the expression's required equalities."""
-    match tree:
-        case ("and", *parts):
-            for part in parts:
-                yield from _required_terms(part)
-        case ("compare", left, (("==", right),)):
-            for field, constant in ((left, right), (right, left)):
-                name = _field(field)
-                if (
-                    name is not None
-                    and constant[0] == "const"
-                    and (term := _equality_term(name, constant[1])) is not None
-                ):
-                    yield term
+    for condition in _conjuncts(tree):
+        match condition:
+            case ("compare", left, (("==", right),)):
+                for field, constant in ((left, right), (right, left)):
+                    name = _field(field)
+                    if name and constant[0] == "const" and (term := _equality_term(name, constant[1])):
+                        yield term
 
 
 def _field(tree: Tree) -> str | None:
@@ -128,11 +228,15 @@ class RunFilter:
         if query.name and (term := _equality_term("name", unqualified(query.name))) is not None:
             self.terms.add(term)
         self._program, self._referenced = None, dict[str, frozenset[str]]()
+        self._started: tuple[int, int] | None = None
         if query.where is not None:
             try:
                 tree = without_lists(query.where)
                 self._program = compile_tree(tree)
                 self.terms.update(_required_terms(tree))
+                if (started := _start_range(tree)) != (0, END_OF_TIME - 1):
+                    self._started = started
+                    self.terms.add(_range_term(*started))
                 self._referenced = {table: frozenset(_referenced_keys(tree, table)) for table in TABLES}
             except (ExpressionError, ArithmeticError, LookupError, TypeError, ValueError) as error:
                 raise UsageError(f"--where: invalid expression: {error}") from None
@@ -144,6 +248,7 @@ class RunFilter:
             run.id.startswith(query.prefix)
             and query.name in ("", run.name)
             and (query.hooks or HOOK_MARK not in run.id)
+            and (self._started is None or self._started[0] <= run.started_wall <= self._started[1])
         )
 
     def matches(self, run: CandidateRun) -> bool:
@@ -151,7 +256,8 @@ class RunFilter:
         summary = run.summary
         if self._words:
             text = searched_text(summary.run_id, summary.name, summary.reason, run.details)
-            if not self._words.issubset(tokenize(text)):
+            missing = self._words.difference(tokenize(text))
+            if missing and not missing.issubset(tokenize(run.read_causes())):
                 return False
         return self._program is None or self._evaluate(run)
 

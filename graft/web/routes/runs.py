@@ -2,28 +2,52 @@
 
 from __future__ import annotations
 
+import heapq
+import time
+from functools import partial
 from typing import Annotated
 
-from attrs import frozen
+from attrs import asdict, frozen
 from msgspec import Meta
 
 from graft.api.protocol import RunReader, Service
-from graft.api.run_query import RunQuery
-from graft.app.analysis.run_filter import combine_filters, parse_filter
+from graft.api.run_query import RunPage, RunQuery
+from graft.app.analysis.run_filter import RunOrder, combine_filters, parse_filter, sort_key, time_range_filter
 from graft.errors import UnknownRun, UsageError
+from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
 from graft.web.records import Cursor, Limit, RunRow, RunStatus, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 
 MAX_FILTER_CHARS = 4096
+MAX_SORTED = 5000  # runs
+SORT_SECONDS = 10.0
+MAX_TIMESTAMP = 253_402_300_799_999  # the end of the year 9999
+
+Timestamp = Annotated[
+    int, Meta(ge=0, le=MAX_TIMESTAMP, description="A bound on the start time, as Unix time in milliseconds.")
+]
+
+
+@frozen(kw_only=True)
+class ListedRun(RunRow):
+    """A run in a list. `params` has up to 20 of its params as text of up to 80 characters, and never a secret one."""
+
+    params: dict[str, str]
 
 
 @frozen
 class RunList:
-    """A page of runs. A slow search may return a short or empty page; only a null `next_cursor` marks the end."""
+    """A page of runs. A slow search may return a short or empty page; only a null `next_cursor` marks the end.
 
-    items: list[RunRow]
+    Attributes:
+        sorted_among: Null, unless `sort` stopped before the oldest run. Then only this many of the newest matches
+            are listed, and a narrower filter reaches the others.
+    """
+
+    items: list[ListedRun]
     next_cursor: str | None
+    sorted_among: int | None = None
 
 
 async def list_runs(
@@ -35,21 +59,47 @@ async def list_runs(
     prefix: Annotated[str, Meta(description="A prefix of the run id.")] = "",
     live: Annotated[bool, Meta(description="Match only unfinished runs.")] = False,
     hooks: Annotated[bool, Meta(description="Include hook runs.")] = False,
+    since: Timestamp | None = None,
+    until: Timestamp | None = None,
+    sort: RunOrder = "newest",
     limit: Limit = 50,
     cursor: Cursor = "",
 ) -> RunList:
-    """List or search runs, newest first."""
-    below = decode_cursor(cursor, Annotated[int, Meta(ge=1, le=1 << 62)])
+    """List or search runs. The time range includes `since` and excludes `until`."""
     try:
-        condition = parse_filter(where) if where.strip() else None
+        condition = combine_filters(time_range_filter(since, until), parse_filter(where) if where.strip() else None)
         if status is not None:
             condition = combine_filters(parse_filter(f"status == '{status}'"), condition)
             live = live or status not in FINAL
-        page = await reader.find_page(RunQuery(prefix, name, hooks, condition, search.strip(), live), limit, below)
+        query = RunQuery(prefix, name, hooks, condition, search.strip(), live, with_params=True)
+        if sort != "newest":
+            return await _sorted_page(reader, query, sort, limit, cursor)
+        page = await reader.find_page(query, limit, decode_cursor(cursor, Annotated[int, Meta(ge=1, le=1 << 62)]))
     except UsageError as error:  # its message names the option of `graft runs`
         message = error.message.replace("--where", "where", 1).replace("--search", "search", 1)
         raise UsageError(message, hint=error.hint) from None
-    return RunList([run_row(run) for run in page.runs], encode_cursor(page.below))
+    return RunList(_rows(page), encode_cursor(page.below))
+
+
+async def _sorted_page(reader: RunReader, query: RunQuery, order: RunOrder, limit: int, cursor: str) -> RunList:
+    """Sort the newest matches, and return those after the cursor."""
+    after, deadline = decode_cursor(cursor, tuple[int, str]), time.monotonic() + SORT_SECONDS
+    page = await reader.find_page(query, MAX_SORTED)
+    runs, params = list(page.runs), dict(page.params)
+    while page.below is not None and len(runs) < MAX_SORTED and time.monotonic() < deadline:
+        page = await reader.find_page(query, MAX_SORTED - len(runs), page.below)
+        runs += page.runs
+        params |= page.params
+    key = partial(sort_key, order, now_ms())
+    first = heapq.nsmallest(limit + 1, (run for run in runs if after is None or key(run) > after), key=key)
+    next_cursor = encode_cursor(key(first[limit - 1]) if len(first) > limit else None)
+    return RunList(_rows(RunPage(first[:limit], None, params)), next_cursor, None if page.below is None else len(runs))
+
+
+def _rows(page: RunPage) -> list[ListedRun]:
+    return [
+        ListedRun(**asdict(run_row(run), recurse=False), params=page.params.get(run.run_id, {})) for run in page.runs
+    ]
 
 
 async def delete_run(service: Service, run_id: str, reason: str = "") -> None:

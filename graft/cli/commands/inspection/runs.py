@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 import click
 from attrs import evolve
 
 from graft.api.json_records import summary_record
 from graft.api.run_query import FIELDS, RunQuery
-from graft.app.analysis.run_filter import blocked_runs_filter, combine_filters, parse_filter, waiting_reasons
+from graft.app.analysis.run_filter import (
+    RunOrder,
+    blocked_runs_filter,
+    combine_filters,
+    parse_filter,
+    sort_key,
+    time_range_filter,
+    waiting_reasons,
+)
 from graft.app.flows.loading import flow_name
 from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
+from graft.cli.options.times import parse_when
 from graft.cli.read_session import read_or_stale
 from graft.cli.render import styles
 from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
@@ -49,6 +58,13 @@ if TYPE_CHECKING:
     metavar="TEXT",
     help="Only runs whose id, flow name, parameters, labels or errors contain every word of TEXT.",
 )
+@click.option(
+    "--since", metavar="WHEN", help="Only runs that started since a duration ago (12h) or a timestamp (2026-01-31)."
+)
+@click.option("--until", metavar="WHEN", help="Only runs that started before WHEN.")
+@click.option(
+    "--sort", type=click.Choice(get_args(RunOrder)), default="newest", show_default=True, help="List these runs first."
+)
 @click.option("--waiting", is_flag=True, help="Only runs that need attention, with the reason.")
 @click.option("--live", is_flag=True, help="Only unfinished runs.")
 @click.option("--hooks", is_flag=True, help="Include hook runs.")
@@ -63,6 +79,9 @@ def command(
     flow: str | None,
     where: str | None,
     search: str | None,
+    since: str | None,
+    until: str | None,
+    sort: RunOrder,
     waiting: bool,
     live: bool,
     hooks: bool,
@@ -79,7 +98,8 @@ def command(
     `--all --json` streams every run.
     """
     name = "" if flow is None else flow_name(flow)
-    expression = None if where is None else parse_filter(where)
+    started = time_range_filter(parse_when("--since", since, now_ms()), parse_when("--until", until, now_ms()))
+    expression = combine_filters(started, None if where is None else parse_filter(where))
     query = RunQuery(name=name, hooks=hooks, where=expression, search=search or "", live=live or waiting)
     most = None if everything else limit
     if watch and as_json:
@@ -87,10 +107,10 @@ def command(
             "--watch and --json are mutually exclusive", hint="`graft events RUN -f --json` follows one run"
         )
 
-    fetch = partial(find_runs, query=query, limit=most, waiting=waiting, as_json=as_json, stale=stale)
+    fetch = partial(find_runs, query=query, limit=most, order=sort, waiting=waiting, as_json=as_json, stale=stale)
 
     if workload:
-        read_or_stale(location, lambda source: write_workload(source, query, most), stale=stale, quiet=True)
+        read_or_stale(location, lambda source: write_workload(source, query, most, sort), stale=stale, quiet=True)
         return
 
     if watch:
@@ -104,14 +124,31 @@ def command(
     if as_json:
         return
     if not runs:
-        note("no runs" + (" match" if where or search or waiting or live or flow else ""))
+        note("no runs" + (" match" if expression or search or waiting or live or flow else ""))
         return
     for line in lines(runs, reasons, waiting=waiting):
         out(line)
     if waiting and any(run.paused == MANUAL for run in runs):  # the table may have cut off their commands
         note(f"paused runs need `graft unpause RUN` or `graft cancel RUN`: see `graft inbox{location.flags}`")
     if most is not None and len(runs) == most:
-        note(Paint.of(sys.stdout)(f"showing the newest {most}; use --all for more", "dim"))
+        note(Paint.of(sys.stdout)(f"showing the {sort} {most}; use --all for more", "dim"))
+
+
+async def _in_order(
+    source: RunReader, query: RunQuery, limit: int | None, order: RunOrder
+) -> AsyncGenerator[RunSummary, None]:
+    """Yield the first `limit` of all matching runs."""
+    key, best = partial(sort_key, order, now_ms()), list["RunSummary"]()
+    async with aclosing(source.find(query, limit if order == "newest" else None)) as runs:
+        async for run in runs:
+            if order == "newest":
+                yield run  # noqa: ASYNC119 - closed by its caller
+                continue
+            best.append(run)
+            if limit is not None and len(best) > 2 * limit:
+                best = sorted(best, key=key)[:limit]
+    for run in sorted(best, key=key)[:limit]:
+        yield run
 
 
 async def find_runs(
@@ -122,6 +159,7 @@ async def find_runs(
     waiting: bool,
     as_json: bool,
     stale: bool,
+    order: RunOrder = "newest",
     flags: str | None = None,
 ) -> tuple[list[RunSummary], dict[str, str]]:
     """Return the matching runs and their waiting reasons. With `as_json`, stream the runs instead.
@@ -136,7 +174,7 @@ async def find_runs(
     if waiting:
         query = evolve(query, where=combine_filters(blocked_runs_filter(reasons), query.where))
     collected: list[RunSummary] = []
-    async with aclosing(source.find(query, limit)) as runs:
+    async with aclosing(_in_order(source, query, limit, order)) as runs:
         async for run in runs:
             if as_json:
                 text = waiting_text(run, reasons.get(run.run_id, "")) if waiting else run.waiting
@@ -146,10 +184,13 @@ async def find_runs(
     return collected, reasons
 
 
-async def write_workload(source: RunReader, query: RunQuery, limit: int | None) -> None:
+async def write_workload(source: RunReader, query: RunQuery, limit: int | None, order: RunOrder) -> None:
     from graft.app.simulation.workloads import workload_records
 
-    async with aclosing(source.find(query, limit)) as runs, aclosing(workload_records(source, runs, warn)) as records:
+    async with (
+        aclosing(_in_order(source, query, limit, order)) as runs,
+        aclosing(workload_records(source, runs, warn)) as records,
+    ):
         async for record in records:
             out_json(record)
 

@@ -4,6 +4,7 @@ import { SearchBox } from "../components";
 import { useFlows } from "../flows/queries";
 import { humanize } from "../lib/format";
 import { useQueryParam } from "../lib/search";
+import { TimeRange } from "./TimeRange";
 
 const STATUSES = [
   "unfinished",
@@ -45,6 +46,19 @@ function FlowChoice() {
   return <Choice param="name" label="Flow" options={useFlows({ live: false }).data?.map((flow) => flow.name) ?? []} />;
 }
 
+function Order() {
+  const [sort, setSort] = useQueryParam("sort");
+  return (
+    <select aria-label="Sort" value={sort} onChange={(event) => setSort(event.target.value)}>
+      {["", "oldest", "longest", "shortest"].map((order) => (
+        <option key={order} value={order}>
+          {humanize(order || "newest")} first
+        </option>
+      ))}
+    </select>
+  );
+}
+
 /** The expression filter. It applies on Enter, since a half-typed expression is invalid. */
 function Expression() {
   const [where, setWhere] = useQueryParam("where");
@@ -69,7 +83,7 @@ function Expression() {
 export function Filters({ byFlow }: { byFlow: boolean }) {
   const [search, setSearch] = useQueryParam("search", { replace: true });
   return (
-    <div className="row wrap" role="search">
+    <div className="runs-filters row wrap" role="search">
       <SearchBox
         aria-label="Search runs"
         placeholder="Search ids, params, labels and errors"
@@ -79,6 +93,8 @@ export function Filters({ byFlow }: { byFlow: boolean }) {
       <Expression />
       {byFlow && <FlowChoice />}
       <Choice param="status" label="Status" options={STATUSES} format={humanize} />
+      <Order />
+      <TimeRange />
     </div>
   );
 }

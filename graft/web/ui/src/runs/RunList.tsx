@@ -1,20 +1,36 @@
 import { ListChecks, SearchX } from "lucide-react";
-import { useState } from "react";
+import { Fragment, useState } from "react";
 import { Link, useSearchParams } from "react-router";
 import type { Schemas } from "../api/client";
 import { hasStatus } from "../api/errors";
 import { useCanWrite } from "../api/session";
-import { Async, Button, Card, Empty, Notice, StatusBadge, Table, Time } from "../components";
-import { formatCost, formatDuration, plural } from "../lib/format";
+import { Async, Badge, Button, Card, Empty, Notice, StatusBadge, Table, Time } from "../components";
+import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
 import { BulkActions } from "./BulkActions";
 import { Filters } from "./Filters";
 import { type RunFilter, useRuns } from "./queries";
+import "./runs.css";
 
-type Run = Schemas["RunRow"];
+type Run = Schemas["ListedRun"];
 
-export const runDetails = (run: Run) => run.waiting || run.paused || run.reason.replace(/^a step failed: /, "");
+export const runDetails = (run: Schemas["RunRow"]) =>
+  run.waiting || run.paused || run.reason.replace(/^a step failed: /, "");
+
+function Params({ params }: Pick<Run, "params">) {
+  const entries = Object.entries(params);
+  return (
+    <span className="runs-params truncate" title={entries.map((entry) => entry.join("=")).join("\n")}>
+      {entries.map(([name, value]) => (
+        <Fragment key={name}>
+          <span className="muted">{name}=</span>
+          {value}{" "}
+        </Fragment>
+      ))}
+    </span>
+  );
+}
 
 interface TableProps {
   runs: Run[];
@@ -55,24 +71,41 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
         },
         {
           title: "Run",
+          className: "runs-run",
           cell: (run) => (
-            <Link className="name truncate" to={runUrl(run.run_id)}>
-              {run.run_id}
-            </Link>
+            <>
+              <Link className="name truncate" title={run.run_id} to={runUrl(run.run_id)}>
+                {run.run_id}
+              </Link>
+              <Params params={run.params} />
+            </>
           ),
         },
-        { title: "Status", cell: (run) => <StatusBadge status={run.status} /> },
+        {
+          title: "Status",
+          cell: (run) => (
+            <div className="runs-status row">
+              <StatusBadge status={run.status} />
+              {run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>}
+            </div>
+          ),
+        },
         showFlow && {
           title: "Flow",
           className: "wide-only truncate",
           cell: (run) => <Link to={flowUrl(run.name)}>{run.name}</Link>,
+        },
+        runs.some((run) => Object.keys(run.params).length) && {
+          title: "Params",
+          className: "fill wide-only",
+          cell: (run) => <Params params={run.params} />,
         },
         {
           title: "Details",
           className: "fill truncate muted wide-only",
           cell: (run) => <span title={runDetails(run)}>{runDetails(run)}</span>,
         },
-        { title: "Started", className: "end muted", cell: (run) => <Time at={run.started_at} /> },
+        { title: "Started", className: "runs-started end muted", cell: (run) => <Time at={run.started_at} /> },
         { title: "Duration", className: "end numeric wide-only", cell: (run) => formatDuration(run.took_ms) },
         runs.some((run) => run.cost) && {
           title: "Cost",
@@ -111,10 +144,10 @@ function Pager({ page }: { page: Schemas["RunList"] }) {
       <div className="row">
         <span className="grow muted">{plural(page.items.length, "run")} on this page</span>
         <Button disabled={!cursor} onClick={() => open(null)}>
-          Newest
+          {filters.sort ? "First" : "Newest"}
         </Button>
         <Button disabled={!page.next_cursor} onClick={() => open(page.next_cursor)}>
-          Older
+          {filters.sort ? "Next" : "Older"}
         </Button>
       </div>
     )
@@ -124,9 +157,23 @@ function Pager({ page }: { page: Schemas["RunList"] }) {
 /** The searchable list of all runs, or of one flow's. */
 export function RunList({ flow }: { flow?: string }) {
   const [params] = useSearchParams();
-  const { name, status, where, search = "", cursor, limit } = Object.fromEntries(params) as RunFilter;
+  const {
+    name,
+    status,
+    where,
+    search = "",
+    since,
+    until,
+    sort,
+    cursor,
+    limit,
+  } = Object.fromEntries(params) as RunFilter;
   const byStatus = params.get("status") === "unfinished" ? { live: true } : { status };
-  const query = useRuns({ ...byStatus, name: flow ?? name, where, search: useDebounced(search), cursor, limit });
+  const query = useRuns(
+    { ...byStatus, name: flow ?? name, where, search: useDebounced(search), since, until, sort, cursor, limit },
+    params.get("range") ?? "",
+  );
+  const sortedAmong = query.data?.sorted_among;
   const [ids, setIds] = useState<string[]>([]);
   // Only visible runs count, so that an action never affects a run that a filter hides.
   const selected = (!query.error && query.data?.items.filter((run) => ids.includes(run.run_id))) || [];
@@ -134,10 +181,15 @@ export function RunList({ flow }: { flow?: string }) {
   return (
     <>
       <Filters byFlow={!flow} />
+      {typeof sortedAmong === "number" && (
+        <Notice tone="warning">
+          Only the newest {plural(sortedAmong, "matching run")} were sorted. Narrow the time range to reach older ones.
+        </Notice>
+      )}
       {hasStatus(query.error, 400) ? (
         <Notice tone="danger">{query.error?.message}</Notice>
       ) : (
-        <div aria-busy={query.isPlaceholderData}>
+        <div className="runs-table" aria-busy={query.isPlaceholderData}>
           <Card flush>
             <Async query={query}>
               {({ items }) =>

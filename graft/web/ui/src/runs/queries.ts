@@ -5,6 +5,16 @@ import type { paths } from "../api/schema";
 
 export type RunFilter = NonNullable<paths["/api/v1/runs"]["get"]["parameters"]["query"]>;
 
+const HOUR_MS = 3_600_000;
+
+/** The recent periods, by their name in the URL. */
+export const RANGES = new Map([
+  ["1h", { label: "Last hour", ms: HOUR_MS }],
+  ["24h", { label: "Last 24 hours", ms: 24 * HOUR_MS }],
+  ["7d", { label: "Last 7 days", ms: 7 * 24 * HOUR_MS }],
+  ["30d", { label: "Last 30 days", ms: 30 * 24 * HOUR_MS }],
+]);
+
 /** Fetch the next page that has runs. A slow search returns empty pages on the way. */
 async function fetchRuns(query: RunFilter, signal: AbortSignal) {
   for (;;) {
@@ -14,13 +24,17 @@ async function fetchRuns(query: RunFilter, signal: AbortSignal) {
   }
 }
 
-export function useRuns(filter: RunFilter) {
+/** List runs. `range` names a period that ends at the time of each request. */
+export function useRuns(filter: RunFilter, range = "") {
+  const period = RANGES.get(range)?.ms;
   // A search may scan every run, so it is repeated less often.
-  const refetchInterval = LIVE.refetchInterval * (filter.where || filter.search || filter.status ? 5 : 1);
+  const isSearch =
+    filter.where || filter.search || filter.status || filter.since || filter.until || filter.sort || period;
+  const refetchInterval = LIVE.refetchInterval * (isSearch ? 5 : 1);
   return useQuery({
     refetchInterval,
-    queryKey: ["runs", filter],
+    queryKey: ["runs", filter, period],
     placeholderData: keepPreviousData,
-    queryFn: ({ signal }) => fetchRuns(filter, signal),
+    queryFn: ({ signal }) => fetchRuns({ ...filter, since: filter.since ?? (period && Date.now() - period) }, signal),
   });
 }
