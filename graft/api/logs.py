@@ -1,10 +1,11 @@
-"""Lines of step output, and removal of repeated ones.
+"""Lines of step output, their levels, and removal of repeated ones.
 
 A member that takes over a remote job copies its log from the beginning.
 """
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from typing import Final
 
@@ -13,7 +14,47 @@ from attrs import field, frozen
 TRACEBACK_NOTE = "the step raised an exception:"
 """The line in the `graft` stream that introduces the traceback at the end of a failed attempt."""
 
+RESTART_NOTE = "the step started again"
+"""The line in the `graft` stream that separates two attempts whose numbers do not, as after a crash or a rerun."""
+
 MAX_LINES: Final = 50_000  # remembered; copies are adjacent unless the logs are being followed
+
+LEVELS: Final = ("debug", "info", "warning", "error")
+LEVEL_CHARS: Final = 120  # how far into a line its level may be named
+
+_ESCAPE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)")
+_LEVEL_NAMES: Final = {
+    **dict.fromkeys(("trace", "debug"), "debug"),
+    **dict.fromkeys(("info", "notice"), "info"),
+    **dict.fromkeys(("warn", "warning"), "warning"),
+    **dict.fromkeys(("error", "exception", "traceback", "failed", "critical", "fatal", "panic"), "error"),
+}
+_NAME: Final = "|".join(_LEVEL_NAMES)
+_LEVEL: Final = re.compile(
+    rf"\b({_NAME.upper()})\b"  # ERROR:root:…, FAILED tests/…
+    rf"|(?:^|: )(?ai:({_NAME}))(?:\[\w+\])?:"  # main.c:3: warning: …
+    rf"|\[(?ai:({_NAME})) *\]"  # [error]
+    rf"|\b(?ai:(?:level|levelname|severity)\"?[=:] ?\"?({_NAME}))\b"  # logfmt and JSON
+    r"|\w(Error|Exception|Warning)(?::|$)"  # KeyError: …
+    r"|^(Traceback) \("
+)
+
+
+def without_escapes(text: str) -> str:
+    """Remove a terminal's colour, cursor and hyperlink sequences."""
+    return _ESCAPE.sub("", text) if "\x1b" in text else text
+
+
+def has_level(text: str, lowest: str) -> bool:
+    """Return whether a line's level is at least `lowest`, which may be "" to accept every line.
+
+    Logs are plain text from any program, so the level is the first one that the line names, and otherwise `info`.
+    """
+    if not lowest:
+        return True
+    named = _LEVEL.search(without_escapes(text)[:LEVEL_CHARS])
+    level = _LEVEL_NAMES[named[named.lastindex or 0].lower()] if named else "info"
+    return lowest in LEVELS[: LEVELS.index(level) + 1]
 
 
 @frozen(order=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import trio
 from msgspec import Meta
@@ -15,6 +15,7 @@ from graft.api.runs import is_in_step
 from graft.app.analysis.inspection.logs import START, read_log_page, search_logs
 from graft.app.analysis.inspection.records import LogMatches, LogPage
 from graft.app.analysis.inspection.tree import read_shape
+from graft.errors import UsageError
 from graft.statuses import FINAL
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.records import Cursor, Limit
@@ -26,7 +27,8 @@ CHUNK_BYTES: Final = 64 << 10
 
 Before = Annotated[str, Meta(description="The `before` cursor of a page, or the cursor of a search result.")]
 After = Annotated[str, Meta(description="The `after` cursor of a page, the cursor of a search result, or `start`.")]
-Text = Annotated[str, Meta(min_length=1, max_length=1000, description="The literal text to find, in any case.")]
+Text = Annotated[str, Meta(max_length=1000, description="The literal text to find, in any case.")]
+Level = Literal["info", "warning", "error"]
 
 
 async def _has_descendants(reader: RunReader, run_id: str, path: str) -> bool:
@@ -42,11 +44,19 @@ async def get_logs(
 
 
 async def find_log_lines(
-    reader: RunReader, run_id: str, q: Text, path: StepPath = "", cursor: Cursor = "", limit: Limit = 100
+    reader: RunReader,
+    run_id: str,
+    q: Text = "",
+    level: Level | None = None,
+    path: StepPath = "",
+    cursor: Cursor = "",
+    limit: Limit = 100,
 ) -> LogMatches:
-    """Search the complete log of a run or a step."""
+    """Search the complete log of a run or a step for text, for lines of `level` or a higher one, or for both."""
+    if not q and level is None:
+        raise UsageError("nothing to search for", hint="pass `q`, `level` or both")
     nested = await _has_descendants(reader, run_id, path)
-    return await search_logs(reader, run_id, path, q, cursor, limit, nested=nested)
+    return await search_logs(reader, run_id, path, q, cursor, limit, nested=nested, level=level or "")
 
 
 async def stream_logs(call: Call, run_id: str, path: StepPath = "", after: After = START) -> Response:

@@ -21,6 +21,7 @@ from typing import Final
 from attrs import evolve
 
 from graft.api.inspection import END_OF_LOG, MAX_LOG_FILES, LocatedLine, LogPosition, LogQuery, LogSlice, take_page
+from graft.api.logs import has_level, without_escapes
 from graft.api.runs import is_in_step
 from graft.interfaces import BlobStore
 from graft.worker.logs.archive import LogChunk, Segment, archived_files
@@ -97,15 +98,16 @@ class _LogFile:
             yield from starmap(self._locate, reversed(list(_split(start, self._read(start, end - start)))))
             end = start
 
-    def matches(self, text: str, offset: int) -> Iterator[LocatedLine]:
-        """Yield the lines that contain `text`, which is case-folded."""
+    def matches(self, text: str, level: str, offset: int) -> Iterator[LocatedLine]:
+        """Yield the lines that contain `text`, which is case-folded, and have at least `level`."""
 
-        def contains(data: bytes) -> bool:
-            return text in data.decode("utf-8", "replace").casefold()
+        def visible(data: bytes) -> str:
+            return without_escapes(data.decode("utf-8", "replace"))
 
         for block_start, block in self._blocks(offset, SEARCH_BLOCK_BYTES):
-            for start, raw in _split(block_start, block) if contains(block) else ():
-                if contains(raw.split(b" ", 3)[-1]):  # without the time, the attempt and the stream
+            for start, raw in _split(block_start, block) if text in visible(block).casefold() else ():
+                line = visible(raw.split(b" ", 3)[-1])  # without the time, the attempt and the stream
+                if text in line.casefold() and has_level(line, level):
                     yield self._locate(start, raw)
 
 
@@ -126,7 +128,7 @@ def read_slice(
         if is_in_step(path, query.path):
             copy = _ArchivedCopy(segments)
             files.append(_LogFile(path, writer, copy.length, number, copy.read))
-    if query.search:
+    if query.search or query.level:
         lines, has_more = take_page(_search(files, query), query.limit)
         return LogSlice(lines, has_more=has_more, warnings=tuple(problems.values()))
     return evolve(_page(files, query), warnings=tuple(problems.values()))
@@ -149,7 +151,8 @@ def _search(files: Iterable[_LogFile], query: LogQuery) -> Iterator[LocatedLine]
     for path, copies in groupby(remaining, attrgetter("path")):
         for file in sorted(copies, key=attrgetter("id")):
             if (path, file.id) >= (resume.path, resume.file):
-                yield from file.matches(query.search.casefold(), resume.offset if file.id == resume.file else 0)
+                offset = resume.offset if file.id == resume.file else 0
+                yield from file.matches(query.search.casefold(), query.level, offset)
 
 
 def _stored_files(store: LogStore, member: str, query: LogQuery) -> Iterator[_LogFile]:

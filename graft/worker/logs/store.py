@@ -37,7 +37,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote, unquote
 
-from graft.api.logs import LogLine
+from graft.api.logs import RESTART_NOTE, LogLine
 from graft.platform.disks import sync_file
 from graft.platform.files import read_file, sync_directory
 from graft.security.keys.file_keys import file_key
@@ -355,10 +355,16 @@ class LogStore:
         """The encryption key, or b"" if the data directory is not encrypted."""
         return file_key(self.directory)
 
-    def open_writer(self, run_id: str, path: str, attempt: int, redactor: Redactor | None = None) -> StepLog:
+    def open_writer(
+        self, run_id: str, path: str, attempt: int, redactor: Redactor | None = None, *, is_restart: bool = False
+    ) -> StepLog:
+        """Return a writer. With `is_restart`, it first marks the end of any earlier output."""
         file = self.file(run_id, path) if self.directory is not None else None
         run = None if file is None else self._run(run_id, file.parent)
-        return StepLog(file, attempt, redactor, max_bytes=self._max_bytes, run=run, wall=self._wall, key=self.key)
+        log = StepLog(file, attempt, redactor, max_bytes=self._max_bytes, run=run, wall=self._wall, key=self.key)
+        if is_restart and file is not None and os.path.exists(file):
+            log.note(RESTART_NOTE)
+        return log
 
     def _run(self, run_id: str, directory: Path) -> RunLogQuota:
         run = self._runs.setdefault(run_id, RunLogQuota(directory, self._max_run_bytes))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import traceback
 from types import FrameType, TracebackType
 from typing import Final
@@ -28,12 +29,17 @@ def user_traceback(error: BaseException) -> TracebackType | None:
     return entry
 
 
-def log_traceback(log: StepLog, error: BaseException, redactor: Redactor | None) -> None:
-    """Append the traceback of `error` to a step's log, as Python would print it."""
+def log_traceback(log: StepLog, error: BaseException, redactor: Redactor | None, bundle: bytes = b"") -> None:
+    """Append the traceback of `error` to a step's log, as Python would print it.
+
+    Files in the directory `bundle`, which is a temporary copy of the flow's, are named relative to it.
+    """
     try:
         text = "".join(traceback.format_exception(type(error), error, user_traceback(error) or error.__traceback__))
     except Exception:  # the exception's own attributes can raise
         return
+    if bundle:
+        text = text.replace(f'File "{os.fsdecode(bundle)}/', 'File "')
     log.flush()
     log.note(TRACEBACK_NOTE)
     log.note((redactor.excerpt(text) if redactor else text).rstrip("\n"), "err")

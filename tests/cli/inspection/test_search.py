@@ -128,3 +128,18 @@ def test_step_with_running_check_needs_no_attention(graft: Graft, write: Any, at
         assert (graft("inbox", "--json", *at).out, find_runs(graft, "--waiting", *at)) == ("", [])
     finally:
         graft("cancel", "pay", *at)
+
+
+def test_runs_by_time_and_order_and_logs_by_level(graft: Graft, write: Any) -> None:
+    write("loud.toml", "graft = 1\nname = 'loud'\n[nodes.a]\nrun = 'echo fine; echo ERROR disk'\n")
+    for run_id in "abcd":
+        assert graft("run", "loud.toml", "--id", run_id).code == 0
+
+    def listed(*options: str) -> list[str]:
+        return [json.loads(line)["run"] for line in graft("runs", "--json", *options).out.splitlines()]
+
+    assert listed("--since", "1h", "--sort", "oldest", "--limit", "1") == ["a"]
+    assert listed("--until", "9000-01-01", "--sort", "oldest", "--all") == list("abcd")
+    assert listed("--until", "1h") == []
+    assert "--until soon: expected a duration or a timestamp" in graft("runs", "--until", "soon").err
+    assert graft("logs", "a", "--level", "warning").out == "a | ERROR disk\n"

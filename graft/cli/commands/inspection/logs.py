@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Callable
 from contextlib import aclosing
-from datetime import datetime
 from itertools import count
 from typing import TYPE_CHECKING
 
 import click
 
 from graft.api.json_records import event_record, log_record, walk_steps
+from graft.api.logs import LEVELS, has_level
 from graft.api.protocol import RunReader, ignore_lost
 from graft.api.runs import is_in_step
 from graft.api.timestamps import iso
@@ -22,12 +21,12 @@ from graft.app.runs import find_target, resolve_run_id, steps_on_removed_members
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
+from graft.cli.options.times import parse_when
 from graft.cli.read_session import collect, read_or_stale
 from graft.cli.render import styles
 from graft.cli.render.run_details import event_line
 from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json, stop_when_output_closes
-from graft.errors import UsageError
-from graft.plan.types import convert
+from graft.platform.wall_clock import now_ms
 from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -48,6 +47,7 @@ MAX_LOST_STEPS = 20  # steps with lost logs to list
     "--since", metavar="WHEN", help="Only lines since a duration ago (10m) or a timestamp (2026-01-31T06:00)."
 )
 @click.option("--attempt", type=int, metavar="N", help="Only lines from this attempt.")
+@click.option("--level", type=click.Choice(LEVELS[1:]), help="Only lines of this level or a higher one.")
 @stale_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
@@ -59,6 +59,7 @@ def command(
     tail: int | None,
     since: str | None,
     attempt: int | None,
+    level: str | None,
     stale: bool,
     as_json: bool,
     location: Location,
@@ -71,14 +72,14 @@ def command(
     In a cluster, logs from all members are merged by time. With --follow, lines are printed as they arrive.
     """
     stop_when_output_closes()
-    start_time = "" if since is None else parse_since(since, time.time())
+    start_time = iso(parse_when("--since", since, now_ms())) or ""
 
     async def body(source: RunReader) -> None:
         view, named = await find_target(source, run or "last", step)
         paths = None if named is None else _paths(view, find_step(view, named))
         only = paths[0] if paths is not None and len(paths) == 1 else None
         printer = LinePrinter(named=paths is None or len(paths) > 1, show_time=show_time, paint=Paint.of(sys.stdout))
-        matches = _filter(paths, attempt, start_time)
+        matches = _filter(paths, attempt, start_time, level or "")
         shown: set[str] = set()
 
         def show(line: LogLine) -> None:
@@ -114,19 +115,21 @@ def command(
         for lost_step in lost_steps[:MAX_LOST_STEPS]:
             note(plain_text(f"{lost_step.path} wrote nothing, or its logs were lost with member {lost_step.member}"))
         if not printer.printed and not lost_steps and tail != 0:
-            note(_no_logs_message("this step" if named else f"run {view.run_id}", since is not None))
+            note(_no_logs_message("this step" if named else f"run {view.run_id}", since is not None, level))
 
     read_or_stale(location, body, stale=stale, quiet=as_json)
 
 
-def _no_logs_message(what: str, has_since: bool) -> str:
+def _no_logs_message(what: str, has_since: bool, level: str | None) -> str:
     """Explain empty output. Logs that were not archived may have been lost with their directory."""
+    if level:
+        return f"{what} has no matching lines of level {level} or higher"
     if has_since:
         return f"{what} wrote nothing since then"
     return f"no logs for {what}: it wrote nothing, or they were lost"
 
 
-def _filter(paths: list[str] | None, attempt: int | None, start_time: str) -> Callable[[LogLine], bool]:
+def _filter(paths: list[str] | None, attempt: int | None, start_time: str, level: str) -> Callable[[LogLine], bool]:
     """Return a predicate for log lines. None or "" disables the corresponding filter."""
     selected = None if paths is None else frozenset(paths)
 
@@ -135,23 +138,10 @@ def _filter(paths: list[str] | None, attempt: int | None, start_time: str) -> Ca
             (selected is None or line.path in selected)
             and attempt in (None, line.attempt)
             and line.time >= start_time  # both are UTC
+            and has_level(line.text, level)
         )
 
     return matches
-
-
-def parse_since(text: str, now: float) -> str:
-    """Convert a timestamp, or a duration before `now` (Unix seconds), to the UTC ISO 8601 form used in logs."""
-    try:
-        return iso(int((now - convert("duration", text)) * 1000)) or ""
-    except ValueError:
-        pass
-    try:
-        return iso(int(datetime.fromisoformat(text).timestamp() * 1000)) or ""
-    except (ValueError, OverflowError):
-        raise UsageError(
-            f"--since {text}: expected a duration or a timestamp", hint="for example, 10m, 2h, or 2026-01-31T06:00"
-        ) from None
 
 
 def print_lost(member: str, reason: str) -> None:

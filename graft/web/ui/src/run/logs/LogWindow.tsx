@@ -1,11 +1,12 @@
 import { ScrollText } from "lucide-react";
-import { memo, useLayoutEffect, useRef, useState } from "react";
+import { useLayoutEffect, useMemo, useRef, useState } from "react";
 import { Button, Empty, Notice, toast } from "../../components";
 import { formatBytes } from "../../lib/format";
 import { resourceUrl, type Run } from "../resources";
 import { useEventStream } from "../useEventStream";
 import { Line } from "./Line";
 import { append, type LogPage, type Position, prepend, readPage } from "./pages";
+import { toRows } from "./rows";
 
 interface Props {
   run: Run;
@@ -14,16 +15,6 @@ interface Props {
   initial: LogPage[];
   startsAtEnd: boolean;
 }
-
-const Lines = memo(function Lines({ lines, path, term }: { lines: LogPage["lines"]; path: string; term: string }) {
-  return (
-    <div className="log-page">
-      {lines.map((line, index) => (
-        <Line key={index} line={line} path={path} term={term} />
-      ))}
-    </div>
-  );
-});
 
 const isAtEnd = (element: Element) => element.scrollHeight - element.scrollTop - element.clientHeight < 8;
 
@@ -66,7 +57,8 @@ export function LogWindow({ run, path, term, initial, startsAtEnd }: Props) {
     setBusy(false);
   }
 
-  const filled = pages.filter((page) => page.lines.length);
+  const filled = useMemo(() => pages.filter((page) => page.lines.length), [pages]);
+  const rows = useMemo(() => toRows(filled), [filled]);
   return (
     <>
       {[...new Set(pages.flatMap((page) => page.warnings))].map((warning) => (
@@ -88,8 +80,12 @@ export function LogWindow({ run, path, term, initial, startsAtEnd }: Props) {
             Load earlier lines
           </Button>
         )}
-        {filled.map((page) => (
-          <Lines key={page.after} lines={page.lines} path={path} term={term} />
+        {filled.map((page, number) => (
+          <div key={page.after} className="log-page">
+            {rows[number]!.map((row, index) => (
+              <Line key={index} {...row} path={path} term={term} />
+            ))}
+          </div>
         ))}
         {!filled.length && (
           <Empty icon={ScrollText} title={run.ended_at ? "No output" : "No output yet"}>

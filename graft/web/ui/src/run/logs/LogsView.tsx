@@ -14,6 +14,9 @@ import { readPage } from "./pages";
 const START = "start";
 const CONTEXT_LINES = 5;
 const WRAP_SETTING = "graft.logs.wrap";
+const LEVELS = { info: "Without debug", warning: "Warnings and errors", error: "Errors" };
+
+type Level = keyof typeof LEVELS;
 
 interface Props {
   run: Run;
@@ -37,10 +40,10 @@ function Log({ after, ...props }: Props & { after?: string }) {
   return <Async query={query}>{(pages) => <LogWindow {...props} initial={pages} startsAtEnd={!after} />}</Async>;
 }
 
-function Search({ run, path, term }: Props) {
+function Search({ run, path, term, level }: Props & { level?: Level }) {
   const [match, setMatch] = useState<Schemas["LogMatch"]>();
   const paging = usePaging(term);
-  const request = { q: term, path, cursor: paging.cursor };
+  const request = { q: term, level, path, cursor: paging.cursor };
   const query = useQuery({
     queryKey: ["run-log-search", run.run_id, request, run.ended_at],
     queryFn: ({ signal }) =>
@@ -75,7 +78,7 @@ function Search({ run, path, term }: Props) {
                 title="Show in context"
                 onClick={() => setMatch(item)}
               >
-                <Line line={item.line} path={path} term={term} />
+                <Line line={item.line} text={item.line.text} marker="" path={path} term={term} linked={false} />
               </button>
             ))}
             {!items.length && (
@@ -94,10 +97,12 @@ export function LogsView({ run, path = "" }: { run: Run; path?: string }) {
   const [text, setText] = useState("");
   const settled = useDebounced(text);
   const term = text && settled;
+  const [level, setLevel] = useState<Level>();
   const [jump, setJump] = useState<{ count: number; after?: string }>({ count: 0 });
   const [wrap, setWrap] = useState(() => localStorage.getItem(WRAP_SETTING) !== "false");
   function jumpTo(after?: string) {
     setText("");
+    setLevel(undefined);
     setJump({ count: jump.count + 1, after });
   }
   function toggleWrap() {
@@ -106,8 +111,20 @@ export function LogsView({ run, path = "" }: { run: Run; path?: string }) {
   }
   return (
     <div className="run-pane" data-wrap={wrap}>
-      <div className="run-toolbar row">
+      <div className="run-toolbar row wrap">
         <SearchInput label="Search the whole log" value={text} onChange={setText} />
+        <select
+          aria-label="Level"
+          value={level ?? ""}
+          onChange={(event) => setLevel((event.target.value as Level) || undefined)}
+        >
+          <option value="">All levels</option>
+          {Object.entries(LEVELS).map(([name, label]) => (
+            <option key={name} value={name}>
+              {label}
+            </option>
+          ))}
+        </select>
         <Button
           small
           variant="ghost"
@@ -133,8 +150,8 @@ export function LogsView({ run, path = "" }: { run: Run; path?: string }) {
           <Download />
         </a>
       </div>
-      {term ? (
-        <Search key={term} run={run} path={path} term={term} />
+      {term || level ? (
+        <Search key={`${level} ${term}`} run={run} path={path} term={term} level={level} />
       ) : (
         <Log key={jump.count} run={run} path={path} term="" after={jump.after} />
       )}
