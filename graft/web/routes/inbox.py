@@ -1,13 +1,25 @@
-"""The route that lists what is waiting for a user."""
+"""Routes that list what is waiting for a user, and the answers that approvals got."""
 
 from __future__ import annotations
 
+from typing import Any, Final
+
+import msgspec
 from attrs import frozen
 
+from graft.api.inspection import EventQuery
+from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
-from graft.api.runs import InboxItem
+from graft.api.runs import InboxItem, StepView
+from graft.app.analysis.outline import node_at, run_nodes
+from graft.engine.driver.state.reasons import display_reason
+from graft.plan.actions import WaitAction
+from graft.plan.tags import displayed
+from graft.statuses import APPROVAL, FINAL
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
+
+MAX_ANSWERS: Final = 20
 
 
 @frozen
@@ -29,4 +41,61 @@ def _sort_key(item: InboxItem) -> tuple[str, str, str]:
     return f"{item.since:020}", item.run_id, item.path if item.run_id else f"{item.path} {item.kind}"
 
 
-ROUTES = (Route("GET", "/inbox", list_inbox, "Workflows/Inbox"),)
+@frozen
+class Answer:
+    """The outcome of an approval that no longer waits.
+
+    Attributes:
+        ask: The prompt, abbreviated to one line.
+        status: That of the step. A rejection is `failed`.
+        reason: Who answered and their note, as in `approved by ann: within budget`, or why nobody did.
+        values: The fields of the form.
+    """
+
+    path: str
+    ask: str
+    status: str
+    reason: str
+    at: int | None
+    values: dict[str, Any]
+
+
+@frozen
+class AnswerList:
+    """The latest 20 answers, newest first. In a map of over 100 items, those that succeeded are omitted."""
+
+    items: list[Answer]
+
+
+async def list_answers(reader: RunReader, run_id: str) -> AnswerList:
+    """List the approvals of a run that were answered, or that expired or were cancelled while they waited."""
+    view = await reader.get(run_id, brief=True, summarize=True)
+    nodes = run_nodes(view)
+
+    def approval_of(step: StepView) -> WaitAction | None:
+        action = node_at(nodes, step.path).action if step.kind == WaitAction.kind and not step.children else None
+        return action if isinstance(action, WaitAction) and not action.signal else None
+
+    finished = [step for step in walk_steps(view.steps) if step.status in FINAL and step.started_at]
+    approvals = [(step, wait) for step in finished if (wait := approval_of(step))]
+    approvals = sorted(approvals, key=lambda pair: pair[0].ended_at or 0, reverse=True)[:MAX_ANSWERS]
+    if not approvals:
+        return AnswerList([])
+    waits = await reader.inspect(EventQuery(run_id, tuple(step.path for step, _ in approvals), "waiting", reverse=True))
+    asks = {event.path: event.reason.removeprefix(APPROVAL) for event in reversed(waits.events)}
+    answers = []
+    for step, wait in approvals:
+        if step.path in asks:  # otherwise it never asked
+            out = (await reader.step(run_id, step.path, summarize=True)).out if step.has_out else None
+            form = displayed(msgspec.json.decode(out or b"{}"))
+            names = (field.name for field in wait.fields) if isinstance(form, dict) else ()  # unless summarized
+            values = {name: form[name] for name in names if name in form}
+            reason = display_reason(step.reason)
+            answers.append(Answer(step.path, asks[step.path], step.status, reason, step.ended_at, values))
+    return AnswerList(answers)
+
+
+ROUTES = (
+    Route("GET", "/inbox", list_inbox, "Workflows/Inbox"),
+    Route("GET", "/runs/{run_id}/answers", list_answers, "Workflows/Get"),
+)

@@ -2,6 +2,7 @@ import { CircleHelp, type LucideIcon, OctagonAlert, Pause, Radio, UserCheck } fr
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Time, type Tone } from "../components";
+import { Linked } from "../lib/links";
 import "./inbox.css";
 import { ResponseButtons } from "./ResponseButtons";
 import { subjectOf } from "./subject";
@@ -28,7 +29,9 @@ function Entry({ item }: { item: Item }) {
     <li className="inbox-entry" data-row data-tone={tone}>
       <Icon />
       <div>
-        <strong className="inbox-ask">{item.ask || item.path}</strong>
+        <strong className="inbox-ask">
+          <Linked text={item.ask || item.path} />
+        </strong>
         <div className="inbox-meta row wrap muted small">
           <span className="toned">{label}</span>
           <span>{item.name}</span>

@@ -4,6 +4,7 @@ import { Link, useSearchParams } from "react-router";
 import { api, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Button, Card, Empty, Page } from "../components";
+import { Answers } from "./Answers";
 import { InboxEntries } from "./InboxEntries";
 
 export function InboxPage() {
@@ -33,7 +34,9 @@ export function InboxPage() {
         <Async query={query}>
           {(items) =>
             items.length ? (
-              <InboxEntries items={items} />
+              <div className={runId && "inbox-unclamped"}>
+                <InboxEntries items={items} />
+              </div>
             ) : (
               <Empty icon={CheckCheck} tone="success" title="Nothing needs a response">
                 Approvals, uncertain steps, steps that are out of retries and paused runs appear here.
@@ -47,6 +50,7 @@ export function InboxPage() {
           Show more
         </Button>
       )}
+      {runId && query.data && <Answers key={runId} runId={runId} waiting={query.data} />}
     </Page>
   );
 }

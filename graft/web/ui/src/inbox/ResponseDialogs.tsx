@@ -3,6 +3,7 @@ import { useState } from "react";
 import { api, type Schemas, unwrap } from "../api/client";
 import { ActionDialog, Async } from "../components";
 import { readValues, ValueFields } from "../components/ValueFields";
+import { Linked } from "../lib/links";
 import { JsonField, readJson, readReason, ReasonField, useRunRequest } from "../run/actions/forms";
 import { forRun } from "../run/resources";
 
@@ -19,7 +20,9 @@ const OUTCOMES = [
 function Prompt({ item }: Pick<Props, "item">) {
   return (
     <blockquote className="inbox-prompt">
-      <p>{item.ask}</p>
+      <p>
+        <Linked text={item.ask} />
+      </p>
       <p className="muted small">
         {item.name} · {item.run_id}
       </p>

@@ -1,5 +1,7 @@
 /** Formatters. Timestamps are Unix milliseconds, as in the API. */
 
+import { withoutBidi } from "./bidi";
+
 export function formatDuration(ms: number): string {
   const seconds = ms / 1000;
   if (seconds < 0.9995) return `${Math.max(0, Math.round(ms))}ms`;
@@ -21,7 +23,7 @@ export function formatRelative(timestamp: number, now: number): string {
 
 const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
 
-export const formatTime = (timestamp: number) => DATE_TIME.format(timestamp);
+export const formatTime = (timestamp: number) => withoutBidi(DATE_TIME.format(timestamp));
 
 export const formatCount = (count: number) => count.toLocaleString("en");
 
