@@ -15,7 +15,7 @@ def parse_when(option: str, text: str | None, now: int) -> int | None:
     if text is None:
         return None
     with suppress(ValueError, OverflowError):
-        return max(0, now - round(convert("duration", text) * 1000))
+        return max(0, now - int(convert("duration", text) * 1000))
     with suppress(ValueError, OverflowError):
         timestamp = max(0, round(datetime.fromisoformat(text).timestamp() * 1000))
         iso(timestamp)  # an offset can put it beyond the last year

@@ -153,7 +153,7 @@ def _bucket_term(bits: int, number: int) -> str:
 
 def _range_term(first: int, last: int) -> str:
     """Return a term that every run has if it started between two timestamps, inclusive."""
-    buckets, start = [], first >> BUCKET_BITS[0] << BUCKET_BITS[0]
+    buckets, start = list[str](), first >> BUCKET_BITS[0] << BUCKET_BITS[0]
     while start <= last or not buckets:
         fitting = (bits for bits in BUCKET_BITS if start % (1 << bits) == 0 and start + (1 << bits) <= last + 1)
         bits = max(fitting, default=BUCKET_BITS[0])

@@ -83,7 +83,7 @@ class _LogFile:
     def _locate(self, offset: int, raw: bytes) -> LocatedLine:
         line = parse_line(raw, self.path)
         if len(line.text) > MAX_LINE:
-            line = evolve(line, text=f"{line.text[:MAX_LINE]}… ({len(line.text) - MAX_LINE} more characters)")
+            line = evolve(line, text=_shorten(line.text))
         line = evolve(line, member=self._member) if self._member else line
         return LocatedLine(line, self.id, offset, offset + len(raw) + 1)
 
@@ -109,6 +109,12 @@ class _LogFile:
                 line = visible(raw.split(b" ", 3)[-1])  # without the time, the attempt and the stream
                 if text in line.casefold() and has_level(line, level):
                     yield self._locate(start, raw)
+
+
+def _shorten(text: str) -> str:
+    """Return the start of an overlong line or, if it was redrawn, its latest states."""
+    redrawn = text.rstrip("\r").find("\r", len(text) - MAX_LINE)
+    return text[redrawn:] if redrawn >= 0 else f"{text[:MAX_LINE]}… ({len(text) - MAX_LINE} more characters)"
 
 
 def _split(offset: int, block: bytes) -> Iterator[tuple[int, bytes]]:

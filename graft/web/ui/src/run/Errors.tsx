@@ -1,5 +1,6 @@
 import { CircleX } from "lucide-react";
 import type { Schemas } from "../api/client";
+import { Code } from "../components";
 import { plural } from "../lib/format";
 import { StepLink } from "./parts";
 
@@ -43,4 +44,9 @@ export function ErrorTree({ error, path = "" }: { error: StepError; path?: strin
       {causes.length > MAX_CAUSES && <p>and {plural(causes.length - MAX_CAUSES, "other error")}</p>}
     </div>
   );
+}
+
+/** A Python traceback. Its lines wrap, so it omits the carets that would point into them. */
+export function Traceback({ text }: { text: string }) {
+  return <Code>{text.replace(/\n[ |]*~*\^[~^]*$/gm, "")}</Code>;
 }

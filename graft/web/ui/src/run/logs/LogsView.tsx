@@ -114,6 +114,7 @@ export function LogsView({ run, path = "" }: { run: Run; path?: string }) {
       <div className="run-toolbar row wrap">
         <SearchInput label="Search the whole log" value={text} onChange={setText} />
         <select
+          className="log-level"
           aria-label="Level"
           value={level ?? ""}
           onChange={(event) => setLevel((event.target.value as Level) || undefined)}
