@@ -12,7 +12,6 @@ from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import InboxItem, StepView
 from graft.app.analysis.outline import node_at, run_nodes
-from graft.engine.driver.state.reasons import display_reason
 from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
 from graft.statuses import APPROVAL, FINAL
@@ -90,8 +89,7 @@ async def list_answers(reader: RunReader, run_id: str) -> AnswerList:
             form = displayed(msgspec.json.decode(out or b"{}"))
             names = (field.name for field in wait.fields) if isinstance(form, dict) else ()  # unless summarized
             values = {name: form[name] for name in names if name in form}
-            reason = display_reason(step.reason)
-            answers.append(Answer(step.path, asks[step.path], step.status, reason, step.ended_at, values))
+            answers.append(Answer(step.path, asks[step.path], step.status, step.reason, step.ended_at, values))
     return AnswerList(answers)
 
 
