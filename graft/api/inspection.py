@@ -243,6 +243,7 @@ class LogQuery:
         anchor: A step whose files are merged regardless of their age.
         archived_except: Read the archived files of all members but these, instead of the member's own.
         nested: Include the descendants of `path`, which requires listing all of the run's files.
+        level: Search for the lines of this level or a higher one, with or without `search`.
     """
 
     run_id: str
@@ -257,6 +258,7 @@ class LogQuery:
     anchor: str = ""
     archived_except: tuple[str, ...] = ()
     nested: bool = False
+    level: str = ""
 
 
 END_OF_LOG: Final = "~"  # sorts after every timestamp

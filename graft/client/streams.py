@@ -17,7 +17,7 @@ from attrs import define
 from graft.api.channels import items, put
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import EventView, RunSummary
-from graft.api.wire import unpack
+from graft.api.wire import decode_value, unpack
 from graft.client.link import Link, is_transient
 from graft.errors import GraftError, Rejected, UsageError
 from graft.statuses import FINAL
@@ -185,6 +185,7 @@ def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:
         where=b"" if query.where is None else msgspec.json.encode(query.where),
         search=query.search,
         live=query.live,
+        with_params=query.with_params,
         read=read,
     )
 
@@ -201,7 +202,8 @@ async def find_page(
     reply = await fetch(request)
     if not reply.below:
         raise UsageError("the connected member does not support cursors", hint="it runs an older version of Graft")
-    return RunPage([unpack(RunSummary, run) for run in reply.runs], None if reply.below == END else reply.below)
+    runs, params = [unpack(RunSummary, run) for run in reply.runs], decode_value(reply.params) or {}
+    return RunPage(runs, None if reply.below == END else reply.below, params)
 
 
 async def find_runs(

@@ -30,7 +30,7 @@ from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Message as StartMessage
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
-from graft.api.wire import pack, unpack
+from graft.api.wire import encode_value, pack, unpack
 from graft.errors import GraftError, Rejected, UsageError
 from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
@@ -295,10 +295,12 @@ async def _step(service: LocalService, request: pb.StepRequest) -> StepResult:
 
 async def _list_page(service: LocalService, request: pb.ListRequest) -> pb.ListReply:
     where = read_json(request.where, "the expression") if request.where else None
-    query = RunQuery(request.prefix, request.name, request.hooks, where, request.search, request.live)
+    query = RunQuery(
+        request.prefix, request.name, request.hooks, where, request.search, request.live, request.with_params
+    )
     below = request.below or (service.cursor_of(request.before) if request.before else None)
     page = await service.find_page(query, min(request.limit or MAX_PAGE_SIZE, MAX_PAGE_SIZE), below)
-    return pb.ListReply(runs=map(pack, page.runs), below=page.below or 1)
+    return pb.ListReply(runs=map(pack, page.runs), below=page.below or 1, params=encode_value(page.params or None))
 
 
 async def _event_page(service: LocalService, request: pb.EventsRequest) -> pb.EventsReply:

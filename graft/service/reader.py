@@ -84,14 +84,16 @@ class StateReader(ABC):
                     remaining -= 1
 
     async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage:
-        runs, deadline = [], time.monotonic() + SEARCH_PAGE_SECONDS
+        runs, params, deadline = [], {}, time.monotonic() + SEARCH_PAGE_SECONDS
         async with aclosing(self.scan(query, below)) as candidates:
             async for cursor, run in candidates:
                 if run is not None:
                     runs.append(run)
+                    if query.with_params:
+                        params[run.run_id] = self._history.listed_params(self._stored(run.run_id))
                 if len(runs) >= limit or (query.is_search and time.monotonic() > deadline):
-                    return RunPage(runs, cursor if cursor > 1 else None)
-        return RunPage(runs, None)
+                    return RunPage(runs, cursor if cursor > 1 else None, params)
+        return RunPage(runs, None, params)
 
     def scan(self, query: RunQuery, below: int | None = None) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
         """Yield the number of each examined run, with its summary if it matches. Numbers are cursors for `below`."""

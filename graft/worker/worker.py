@@ -214,7 +214,7 @@ class Worker:
         failure = classify_exception(error, attempt.assignment.base, attempt.cause)
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
-            log_traceback(attempt.log, failure.exception, attempt.redactor)
+            log_traceback(attempt.log, failure.exception, attempt.redactor, attempt.assignment.workspace.bundle)
         if attempt.scope.cancel_called:
             return attempt.stopped(failure)
         return attempt.failed(failure)

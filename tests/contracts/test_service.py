@@ -137,10 +137,11 @@ async def test_tokens(harness):
 @every_reader
 async def test_paging(harness):
     for run_id in "abc":
-        await harness.run("[nodes.a]\nvalue = 1\n", run_id)
+        await harness.run("params.n.default = 7\n[nodes.a]\nvalue = 1\n", run_id)
     async with harness.reader() as reader:
         first = await reader.find_page(RunQuery(), 2)
-        second = await reader.find_page(RunQuery(), 2, first.below)
+        second = await reader.find_page(RunQuery(with_params=True), 2, first.below)
+    assert (first.params, second.params) == ({}, {"a": {"n": "7"}})
     assert (ids(first.runs), ids(second.runs), second.below) == (["c", "b"], ["a"], None)
 
 

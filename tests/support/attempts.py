@@ -11,6 +11,7 @@ import pytest
 import trio
 from attrs import define, field
 
+from graft.api.logs import RESTART_NOTE
 from graft.expressions import ProgramCache
 from graft.plan import DeclaredSecret, ErrorRecord, Node
 from graft.plan.actions import PythonAction, RunAction
@@ -97,8 +98,9 @@ class Bench:
         return await self.do(PythonAction(target, const(arguments), isolation))
 
     def log(self, path: str = "step") -> list[str]:
-        """Return the step's log as lines such as `out hello`."""
-        return [f"{line.stream}{'+' if line.continues else ''} {line.text}" for line in self.logs.read("r1", path)]
+        """Return the step's log as lines such as `out hello`, without the markers between the bench's attempts."""
+        lines = (line for line in self.logs.read("r1", path) if line.text != RESTART_NOTE)
+        return [f"{line.stream}{'+' if line.continues else ''} {line.text}" for line in lines]
 
 
 @define

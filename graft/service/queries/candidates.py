@@ -16,7 +16,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.records import Run
 from graft.interfaces import Reader
 from graft.service.queries.run_index import DIRECTORY, CandidatePage, Coverage, IndexedRun, IndexFailed, RunIndex
-from graft.service.queries.search import index_terms, run_details
+from graft.service.queries.search import index_terms
 
 FULL_SCAN: Final = CandidatePage(0)
 CHECKPOINT_INTERVAL: Final = 2000  # run headers between checkpoints
@@ -32,7 +32,7 @@ class CandidateSource(Protocol):
 
 
 def index_entry(view: StateView, run: Run) -> IndexedRun:
-    return IndexedRun(run.no, run.generation, " ".join(index_terms(run, run_details(view, run))))
+    return IndexedRun(run.no, run.generation, " ".join(index_terms(view, run)))
 
 
 async def unindexed_runs(

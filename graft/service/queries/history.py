@@ -68,7 +68,7 @@ from graft.service.queries.run_views import (
     run_view,
     summary,
 )
-from graft.service.queries.search import RunFilter, run_details
+from graft.service.queries.search import RunFilter, listed_params, run_causes, run_details
 from graft.service.queries.waits import WaitInspector
 from graft.statuses import FINAL
 from graft.storage import DiskReader, open_reader
@@ -151,13 +151,17 @@ class RunReader:
                 run = self._view.run(head.no) if run_filter.may_match(head) and belongs_to(namespace, head.id) else None
                 summary = None if run is None else mark(self._summary(run))
                 if run is not None and summary is not None:
-                    candidate = CandidateRun(summary, partial(run_details, self._view, run), now)
+                    details, causes = partial(run_details, self._view, run), partial(run_causes, self._view, run)
+                    candidate = CandidateRun(summary, details, causes, now)
                     summary = summary if run_filter.matches(candidate) else None
                 yield head.no, summary
                 if count % CHECKPOINT_INTERVAL == 0:
                     await self._checkpoint()
 
     found = search  # the released name
+
+    def listed_params(self, run_id: str) -> dict[str, str]:
+        return listed_params(self._view, run_id)
 
     def log_chunks(self, run_id: str) -> list[bytes]:
         """Return the records of a run's archived logs. Raises UnknownRun."""

@@ -382,7 +382,7 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
     if not isinstance(error, FlowError):
         for raised in chain_of(error):
             _end_at_user_code(raised.__traceback__)
-        log_traceback(attempt.log, error, attempt.redactor)
+        log_traceback(attempt.log, error, attempt.redactor, attempt.assignment.workspace.bundle)
     stored = attempt.redact_result(store_exception(error))
     value_or_none = stored if len(stored) <= INLINE_BYTES and not isinstance(error, FlowError) else None
     return Outcome("failed", value_or_none, attempt.record(_failure(attempt, error)), adds=activation)

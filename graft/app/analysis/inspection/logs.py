@@ -22,7 +22,7 @@ from graft.api.inspection import (
     LogSlice,
     take_page,
 )
-from graft.api.logs import ReplayFilter
+from graft.api.logs import ReplayFilter, has_level
 from graft.api.protocol import RunReader
 from graft.app.analysis.inspection.records import LogMatch, LogMatches, LogPage
 from graft.errors import UsageError
@@ -94,11 +94,25 @@ async def read_log_page(
 
 
 async def search_logs(
-    reader: RunReader, run_id: str, path: str, text: str, cursor: str, limit: int, *, nested: bool = False
+    reader: RunReader,
+    run_id: str,
+    path: str,
+    text: str,
+    cursor: str,
+    limit: int,
+    *,
+    nested: bool = False,
+    level: str = "",
 ) -> LogMatches:
     """Return a page of the lines that contain `text`, in any case. Raises UsageError for an invalid cursor."""
     resume = LogPosition(*_decode(cursor, tuple[str, str, _Offset])) if cursor else None
-    slices = await reader.log_slices(LogQuery(run_id, path, search=text, resume=resume, limit=limit, nested=nested))
+    query = LogQuery(run_id, path, search=text, resume=resume, limit=limit, nested=nested, level=level)
+    slices = await reader.log_slices(query)
+    if not all(has_level(located.line.text, level) for part in slices for located in part.lines) or any(
+        part.sizes
+        for part in slices  # it returned a page instead of matches
+    ):
+        raise UsageError("a member cannot filter logs by level", hint="it runs an older version of Graft")
     lines, has_more = take_page(heapq.merge(*(part.lines for part in slices), key=_end_position), limit)
     has_more, replays = has_more or any(part.has_more for part in slices), ReplayFilter()
     matches = (LogMatch(located.line, _match_cursor(located)) for located in lines if replays.is_new(located.line))

@@ -1,9 +1,9 @@
 import { Download } from "lucide-react";
 import type { Schemas } from "../../api/client";
-import { Code, Facts, Message, Time } from "../../components";
+import { Facts, Message, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
 import { Artifacts } from "../Artifacts";
-import { ErrorTree } from "../Errors";
+import { ErrorTree, Traceback } from "../Errors";
 import { useRunLocation } from "../location";
 import { Causes, describeCounts, Section, Values } from "../parts";
 import { Result } from "../previews/Result";
@@ -51,9 +51,7 @@ export function StepOverview({ detail }: Props) {
       )}
       {traceback && (
         <Section title="Traceback">
-          <div className="step-traceback">
-            <Code>{traceback}</Code>
-          </div>
+          <Traceback text={traceback} />
         </Section>
       )}
       {causes.length > 0 && (
