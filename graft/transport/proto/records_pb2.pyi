@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -22,6 +22,8 @@ class RunSummary(_message.Message):
     SCHEDULED_FOR_FIELD_NUMBER: _ClassVar[int]
     STARTED_BY_FIELD_NUMBER: _ClassVar[int]
     COST_FIELD_NUMBER: _ClassVar[int]
+    TOLERATED_FIELD_NUMBER: _ClassVar[int]
+    ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -36,10 +38,12 @@ class RunSummary(_message.Message):
     scheduled_for: int
     started_by: str
     cost: float
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ...) -> None: ...
+    tolerated: int
+    error_line: str
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +65,8 @@ class RunView(_message.Message):
     SCHEDULED_FOR_FIELD_NUMBER: _ClassVar[int]
     STARTED_BY_FIELD_NUMBER: _ClassVar[int]
     COST_FIELD_NUMBER: _ClassVar[int]
+    TOLERATED_FIELD_NUMBER: _ClassVar[int]
+    ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -92,6 +98,8 @@ class RunView(_message.Message):
     scheduled_for: int
     started_by: str
     cost: float
+    tolerated: int
+    error_line: str
     params: bytes
     outputs: bytes
     error: bytes
@@ -109,7 +117,7 @@ class RunView(_message.Message):
     is_log_empty: bool
     templates: bytes
     left_out: int
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -504,7 +512,7 @@ class OutlineQuery(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: bool = ...) -> None: ...
 
 class ItemQuery(_message.Message):
-    __slots__ = ("run_id", "path", "at", "status", "search", "start", "limit")
+    __slots__ = ("run_id", "path", "at", "status", "search", "start", "limit", "slowest")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     AT_FIELD_NUMBER: _ClassVar[int]
@@ -512,6 +520,7 @@ class ItemQuery(_message.Message):
     SEARCH_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    SLOWEST_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     at: int
@@ -519,7 +528,8 @@ class ItemQuery(_message.Message):
     search: str
     start: int
     limit: int
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., status: _Optional[str] = ..., search: _Optional[str] = ..., start: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    slowest: bool
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., status: _Optional[str] = ..., search: _Optional[str] = ..., start: _Optional[int] = ..., limit: _Optional[int] = ..., slowest: bool = ...) -> None: ...
 
 class EventQuery(_message.Message):
     __slots__ = ("run_id", "paths", "what", "search", "cursor", "reverse", "limit")
@@ -651,7 +661,7 @@ class RetryEffect(_message.Message):
     def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LogQuery(_message.Message):
-    __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested")
+    __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested", "level")
     class OffsetsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -671,6 +681,7 @@ class LogQuery(_message.Message):
     ANCHOR_FIELD_NUMBER: _ClassVar[int]
     ARCHIVED_EXCEPT_FIELD_NUMBER: _ClassVar[int]
     NESTED_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     offsets: _containers.ScalarMap[str, int]
@@ -683,7 +694,8 @@ class LogQuery(_message.Message):
     anchor: str
     archived_except: _containers.RepeatedScalarFieldContainer[str]
     nested: bool
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: bool = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ..., nested: bool = ...) -> None: ...
+    level: str
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., offsets: _Optional[_Mapping[str, int]] = ..., time: _Optional[str] = ..., reverse: bool = ..., search: _Optional[str] = ..., resume: _Optional[_Union[LogPosition, _Mapping]] = ..., limit: _Optional[int] = ..., max_files: _Optional[int] = ..., anchor: _Optional[str] = ..., archived_except: _Optional[_Iterable[str]] = ..., nested: bool = ..., level: _Optional[str] = ...) -> None: ...
 
 class LogPosition(_message.Message):
     __slots__ = ("path", "file", "offset")
@@ -787,7 +799,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -800,6 +812,7 @@ class ScheduleView(_message.Message):
     NEXT_AT_FIELD_NUMBER: _ClassVar[int]
     PAST_FIELD_NUMBER: _ClassVar[int]
     DUE_AT_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -812,7 +825,8 @@ class ScheduleView(_message.Message):
     next_at: int
     past: _containers.RepeatedCompositeFieldContainer[MomentView]
     due_at: int
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ...) -> None: ...
+    description: str
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ...) -> None: ...
 
 class MomentView(_message.Message):
     __slots__ = ("at", "run_id", "why", "missed")
@@ -859,18 +873,20 @@ class DeploymentView(_message.Message):
     def __init__(self, summary: _Optional[_Union[DeploymentSummary, _Mapping]] = ..., versions: _Optional[_Iterable[_Union[VersionView, _Mapping]]] = ..., number: _Optional[int] = ..., content: _Optional[_Union[Deploy, _Mapping]] = ..., triggers: _Optional[_Iterable[_Union[TriggerView, _Mapping]]] = ...) -> None: ...
 
 class VersionView(_message.Message):
-    __slots__ = ("number", "replaced", "deployed_at", "note", "plan_hash")
+    __slots__ = ("number", "replaced", "deployed_at", "note", "plan_hash", "base")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     REPLACED_FIELD_NUMBER: _ClassVar[int]
     DEPLOYED_AT_FIELD_NUMBER: _ClassVar[int]
     NOTE_FIELD_NUMBER: _ClassVar[int]
     PLAN_HASH_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
     number: int
     replaced: int
     deployed_at: int
     note: str
     plan_hash: str
-    def __init__(self, number: _Optional[int] = ..., replaced: _Optional[int] = ..., deployed_at: _Optional[int] = ..., note: _Optional[str] = ..., plan_hash: _Optional[str] = ...) -> None: ...
+    base: str
+    def __init__(self, number: _Optional[int] = ..., replaced: _Optional[int] = ..., deployed_at: _Optional[int] = ..., note: _Optional[str] = ..., plan_hash: _Optional[str] = ..., base: _Optional[str] = ...) -> None: ...
 
 class Deploy(_message.Message):
     __slots__ = ("plan", "base", "source", "schedules", "triggers", "retention")
@@ -897,7 +913,7 @@ class RunRetention(_message.Message):
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class TriggerView(_message.Message):
-    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings")
+    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings", "member", "rejected", "deliveries")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
@@ -905,6 +921,9 @@ class TriggerView(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     PENDING_FIELD_NUMBER: _ClassVar[int]
     FIRINGS_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     name: str
     kind: str
     description: str
@@ -912,21 +931,26 @@ class TriggerView(_message.Message):
     problem: str
     pending: int
     firings: _containers.RepeatedCompositeFieldContainer[FiringView]
-    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ...) -> None: ...
+    member: str
+    rejected: int
+    deliveries: _containers.RepeatedCompositeFieldContainer[FiringView]
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., member: _Optional[str] = ..., rejected: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ...) -> None: ...
 
 class FiringView(_message.Message):
-    __slots__ = ("at", "event", "outcome", "run_id", "reason")
+    __slots__ = ("at", "event", "outcome", "run_id", "reason", "repeats")
     AT_FIELD_NUMBER: _ClassVar[int]
     EVENT_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    REPEATS_FIELD_NUMBER: _ClassVar[int]
     at: int
     event: str
     outcome: str
     run_id: str
     reason: str
-    def __init__(self, at: _Optional[int] = ..., event: _Optional[str] = ..., outcome: _Optional[str] = ..., run_id: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    repeats: int
+    def __init__(self, at: _Optional[int] = ..., event: _Optional[str] = ..., outcome: _Optional[str] = ..., run_id: _Optional[str] = ..., reason: _Optional[str] = ..., repeats: _Optional[int] = ...) -> None: ...
 
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")

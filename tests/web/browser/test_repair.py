@@ -95,6 +95,8 @@ def test_last_nights_failures_are_retried_in_bulk_on_the_fixed_version(browser, 
         expect(page.get_by_role("link", name="v2", exact=True)).to_be_visible()
         node(page, "to_euros", "Succeeded").click()
         expect(region(page, "Step to_euros")).to_contain_text("3 rows")
+        franc = region(page, "Step to_euros").get_by_role("row").filter(has_text="CHF")
+        expect(franc.get_by_role("cell").last).to_have_text("10.5")
 
 
 def test_a_run_shows_its_version_and_what_the_current_one_changes(browser, page, tmp_path, deploy_files):
