@@ -73,6 +73,7 @@ SAMPLES = {
     "trigger": "push",
 }
 ARGUMENTS = {
+    "find_log_lines": {"q": "hello"},
     "approve_step": {"run_id": LIVE, "body": {"path": "ask"}},
     "backfill_schedule": {"body": {"start": "2024-01-01", "end": "2024-01-02"}},
     "cancel_run": {"run_id": LIVE},

@@ -371,7 +371,7 @@ class GetRequest(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ..., around: _Optional[str] = ..., brief: bool = ..., references: bool = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("limit", "read", "prefix", "before", "name", "hooks", "where", "search", "below", "live")
+    __slots__ = ("limit", "read", "prefix", "before", "name", "hooks", "where", "search", "below", "live", "with_params")
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
@@ -382,6 +382,7 @@ class ListRequest(_message.Message):
     SEARCH_FIELD_NUMBER: _ClassVar[int]
     BELOW_FIELD_NUMBER: _ClassVar[int]
     LIVE_FIELD_NUMBER: _ClassVar[int]
+    WITH_PARAMS_FIELD_NUMBER: _ClassVar[int]
     limit: int
     read: Read
     prefix: str
@@ -392,15 +393,18 @@ class ListRequest(_message.Message):
     search: str
     below: int
     live: bool
-    def __init__(self, limit: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., prefix: _Optional[str] = ..., before: _Optional[str] = ..., name: _Optional[str] = ..., hooks: bool = ..., where: _Optional[bytes] = ..., search: _Optional[str] = ..., below: _Optional[int] = ..., live: bool = ...) -> None: ...
+    with_params: bool
+    def __init__(self, limit: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ..., prefix: _Optional[str] = ..., before: _Optional[str] = ..., name: _Optional[str] = ..., hooks: bool = ..., where: _Optional[bytes] = ..., search: _Optional[str] = ..., below: _Optional[int] = ..., live: bool = ..., with_params: bool = ...) -> None: ...
 
 class ListReply(_message.Message):
-    __slots__ = ("runs", "below")
+    __slots__ = ("runs", "below", "params")
     RUNS_FIELD_NUMBER: _ClassVar[int]
     BELOW_FIELD_NUMBER: _ClassVar[int]
+    PARAMS_FIELD_NUMBER: _ClassVar[int]
     runs: _containers.RepeatedCompositeFieldContainer[_records_pb2.RunSummary]
     below: int
-    def __init__(self, runs: _Optional[_Iterable[_Union[_records_pb2.RunSummary, _Mapping]]] = ..., below: _Optional[int] = ...) -> None: ...
+    params: bytes
+    def __init__(self, runs: _Optional[_Iterable[_Union[_records_pb2.RunSummary, _Mapping]]] = ..., below: _Optional[int] = ..., params: _Optional[bytes] = ...) -> None: ...
 
 class ResourcesRequest(_message.Message):
     __slots__ = ("read",)
