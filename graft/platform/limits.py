@@ -59,3 +59,9 @@ def kernel_kills() -> int:
         return int(Path("/proc/vmstat").read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
     except (OSError, ValueError):
         return 0
+
+
+def raise_oom_score() -> None:
+    """Make this process the first that Linux kills when memory runs out."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")

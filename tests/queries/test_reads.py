@@ -56,6 +56,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "active_hooks": lambda graft, run: graft.active_hooks(),
     "inbox": lambda graft, run: graft.inbox(),
     "interrupted": lambda graft, run: graft.interrupted(),
+    "listed_params": lambda graft, run: graft.listed_params(run),
     "live_runs": lambda graft, run: graft.live_runs(),
     "log_chunks": lambda graft, run: list(graft.log_chunks(run)),
     "map_items": lambda graft, run: graft.map_items(run, "pick"),

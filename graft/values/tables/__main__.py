@@ -6,12 +6,11 @@ import base64
 import io
 import os
 import sys
-from contextlib import suppress
-from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import msgspec
 
+from graft.platform.limits import raise_oom_score
 from graft.values.tables import protocol
 from graft.values.tables.outputs import convert
 from graft.values.tables.protocol import CHUNK_BYTES, HEADER, RANGE, ConversionError, Job
@@ -75,8 +74,7 @@ def _run(parent: _Parent, job: Job) -> None:
 
 
 def main() -> None:
-    with suppress(OSError):  # if memory runs out, the kernel should kill this process and not the member
-        Path("/proc/self/oom_score_adj").write_text("1000")
+    raise_oom_score()  # so that the kernel kills this process and not the member
     parent = _Parent()
     while True:
         _run(parent, msgspec.json.decode(parent.receive(), type=Job))
