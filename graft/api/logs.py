@@ -80,6 +80,11 @@ class LogLine:
     member: str = field(order=False, default="")
 
 
+def is_restart_marker(line: LogLine) -> bool:
+    """Return whether a line only separates attempts, which a view of new output leaves out."""
+    return (line.stream, line.text) == ("graft", RESTART_NOTE)
+
+
 class ReplayFilter:
     """A filter for lines that another member has already reported, with the same step, attempt and timestamp."""
 

@@ -162,6 +162,7 @@ async def call_routes(http, namespace, values, methods=("GET", "POST", "PUT", "D
             given = values | {"q": "conf", "start": "2020-01-01"}
             given |= {"name": values["schedule"]} if route.path.startswith("/schedules") else {}
             query = {p.name: given[p.name] for p in route.parameters if p.is_required and p.location == "query"}
+            query |= {"q": given["q"]} if route.name == "find_log_lines" else {}
             fields = attrs.fields(route.hints["body"]) if "body" in route.hints else ()
             body = {field.name: given[field.name] for field in fields if field.default is attrs.NOTHING}
             responses[route] = await fetch(

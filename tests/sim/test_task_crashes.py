@@ -355,7 +355,7 @@ async def drain():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_async_flow_that_loses_work_takes_fewer_steps():
     Path("drain.py").write_text(ASYNC)
     simulator = simulator_of("drain.py")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from graft.api.json_records import walk_steps
-from graft.api.logs import TRACEBACK_NOTE
+from graft.api.logs import TRACEBACK_NOTE, is_restart_marker
 from graft.api.timestamps import iso
 from graft.errors import GraftError, UnknownRun
 from graft.statuses import FINAL
@@ -54,7 +54,8 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
             if line.attempt == error.attempt and line.time >= since and not line.continues:
                 if line.stream == "graft" and line.text == TRACEBACK_NOTE:  # the error shows the frames itself
                     break
-                last.append(line.text)
+                if not is_restart_marker(line):
+                    last.append(line.text)
     return list(last)
 
 

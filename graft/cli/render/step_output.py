@@ -17,7 +17,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 import trio
 
 from graft.api.json_records import walk_steps
-from graft.api.logs import LogLine
+from graft.api.logs import LogLine, is_restart_marker
 from graft.api.timestamps import iso
 from graft.app.analysis.step_details import GROUP_LINES, last_lines
 from graft.cli.render.github_groups import group
@@ -130,6 +130,8 @@ class StepOutput:
             counts: dict[str, int] = {}
             async with send, aclosing(self._engine.logs(self._run_id, follow=follow)) as lines:
                 async for line in lines:
+                    if is_restart_marker(line):
+                        continue
                     number = counts[line.path] = counts.get(line.path, 0) + 1
                     if number > self._shown.get(line.path, 0):
                         await send.send(line)
