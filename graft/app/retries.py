@@ -151,7 +151,7 @@ async def submit_retry(service: Service, run_id: str, path: str | None, reason: 
 
 @frozen
 class PreparedRetry:
-    """What `graft retry` is about to do."""
+    """The planned actions of `graft retry`."""
 
     run_id: str
     path: str | None

@@ -78,7 +78,7 @@ class Script:
 
 @frozen(eq=False)
 class FinishedRun:
-    """What a run has left. Only runs with the same `course` can be compared, and none if it is empty."""
+    """The final state of a run. Runs are comparable only if they have the same, non-empty `course`."""
 
     course: tuple[object, ...]
     state: Snapshot
@@ -97,7 +97,7 @@ class RunEnvironment:
         calls: The calls, in starting order.
         latest: The last call for each `TaskCall.key`.
         paused: The threads of the calls that are paused.
-        finished: What the run has left. Call `finish` first.
+        finished: The final state of the run. Call `finish` first.
     """
 
     finished: FinishedRun
@@ -329,7 +329,7 @@ class RunEnvironment:
         )
 
     def finish(self) -> None:
-        """Record what the run has left, while the sandbox is still open."""
+        """Record the final state of the run, while the sandbox is still open."""
         is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
         is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault)
         observer = None if self.sandbox.view is None else self.observer

@@ -127,7 +127,7 @@ async def _observe(
 
         def strike() -> None:
             on_strike()
-            if call.is_killed and is_async:  # its other tasks would go on waiting
+            if call.is_killed and is_async:  # its other tasks would keep waiting
                 scope.cancel()
 
         call.on_strike = strike

@@ -283,7 +283,7 @@ class _Confinement:
 
 
 def _is_subprocess(event: str) -> bool:
-    """Return whether an event belongs to running a program. A copy of this process would go on simulating."""
+    """Return whether an event belongs to running a program. A fork of this process would keep simulating."""
     callers = (frame.f_globals.get("__name__") for frame, _ in islice(walk_stack(sys._getframe()), 5))
     return event in PROGRAM_EVENTS or (event.endswith(("posix_spawn", "fork_exec", "kill")) and "subprocess" in callers)
 
