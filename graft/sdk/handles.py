@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from graft.api import operations
 from graft.api.interaction import PublishedState, StreamItem, StreamPage, check_after, to_state
 from graft.app.flows.values import payload_store
+from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
 from graft.safe_text import plain_text
@@ -93,11 +94,18 @@ class AsyncRun:
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval. See `Run.approve`."""
         data, path = to_json(data, "`data`"), await self._approval(step)
-        await self._call("submit", operations.Approve(self.id, path, data, reason, secrets.token_hex(8)))
+        await self._answer(operations.Approve(self.id, path, data, reason, secrets.token_hex(8)))
 
     async def reject(self, step: str | None = None, *, reason: str = "") -> None:
         """Reject an approval. See `Run.reject`."""
-        await self._call("submit", operations.Reject(self.id, await self._approval(step), reason, secrets.token_hex(8)))
+        await self._answer(operations.Reject(self.id, await self._approval(step), reason, secrets.token_hex(8)))
+
+    async def _answer(self, answer: operations.Approve | operations.Reject) -> None:
+        with suppress(UnknownRun):  # the steps of an async flow exist only once it has reached them
+            await self._call("submit", answer)
+            return
+        await self._call("wait_for_step", self.id, answer.path)
+        await self._call("submit", answer)
 
     async def _approval(self, step: object) -> str:
         if step is not None and not isinstance(step, str):
@@ -217,6 +225,7 @@ class Run:
 
         Args:
             step: The name or path of the step. By default, wait until the run requests an approval, and grant that one.
+                In an async flow, wait until the run reaches the step, finishes or needs other input.
             data: Values for the fields of its form.
             reason: A note for the run's history.
 

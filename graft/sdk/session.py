@@ -122,7 +122,9 @@ class Session:
     so that they continue under the next owner of the data directory.
     """
 
-    WAITS: Final = frozenset({"result", "events", "pending_approval", "state", "request", "reply", "stream"})
+    WAITS: Final = frozenset(
+        {"result", "events", "pending_approval", "wait_for_step", "state", "request", "reply", "stream"}
+    )
     """The methods that are cancelled when the host stops waiting for them."""
 
     def __init__(self, service: Service, location: Location, runs: dict[str, None], nursery: trio.Nursery) -> None:
@@ -398,6 +400,17 @@ class Session:
                 raise UsageError(f"run {run_id} is waiting for {join_names(paths)}", hint="pass one of them as `step`")
             if view.waiting is not None:
                 raise RunConflict(f"run {run_id} is not waiting for an approval: {view.waiting}")
+            await self._resume(run_id)
+            await self._wait_to_poll()
+
+    async def wait_for_step(self, reply: Reply, run_id: str, name: str) -> None:
+        """Wait until an async flow has made the call `name`, or the run cannot continue by itself."""
+        while True:
+            view = await self._service.get(run_id, brief=True)
+            if view.status in FINAL or view.waiting is not None or not any(map(is_async, view.plan.blocks)):
+                return
+            if any(name in (step.path, step.node) for step in walk_steps(view.steps)):
+                return
             await self._resume(run_id)
             await self._wait_to_poll()
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import graft
-from graft.errors import RunConflict, UsageError
+from graft.errors import RunConflict, UnknownRun, UsageError
 
 pytestmark = pytest.mark.slow
 
@@ -31,6 +31,19 @@ async def chat(user: str = "ann"):
         words += await speak(request.data)
         graft.publish(words=words)
         await request.reply({"words": words})
+"""
+
+REFUND = """\
+import graft
+
+@graft.flow
+async def refund():
+    await graft.approval("review", "Refund it?")
+    await graft.sleep(0.3)
+    try:
+        await graft.approval("audit", "Was that right?")
+    except graft.Rejected:
+        return "rejected"
 """
 
 
@@ -75,3 +88,13 @@ def test_a_conversation_continues_in_another_engine(chat):
         graft.StreamItem(3, "chunk", "speak-2", 1, "again"),
     ]
     assert run.result() == 5
+
+
+def test_an_answer_waits_for_the_flow_to_reach_its_step(chat, tmp_path):
+    (tmp_path / "refund.py").write_text(REFUND)
+    run = graft.start("refund.py")
+    with pytest.raises(UnknownRun, match="has no step reveiw"):
+        run.approve("reveiw")
+    run.approve("review")
+    run.reject("audit")
+    assert run.result() == "rejected"
