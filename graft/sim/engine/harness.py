@@ -536,7 +536,14 @@ class EngineHarness:
     def retry(self, run: int = 1, scope: int = NONE, ordinal: int = NONE) -> Applied:
         return self.apply(RetryRun(run, scope, ordinal, **self.stamp()))
 
-    def upgrade(self, plan: Plan, keep: Iterable[str] = (), run: int = 1, generation: int = 0) -> Applied:
+    def upgrade(
+        self,
+        plan: Plan,
+        keep: Iterable[str] = (),
+        run: int = 1,
+        generation: int = 0,
+        from_step: tuple[int, int] | None = None,
+    ) -> Applied:
         """Move a run to another version of its flow."""
         self.drain()
         record: Any = decode_record("runs", self.stored["runs", run_key(run)])
@@ -545,7 +552,7 @@ class EngineHarness:
         rerun, inside = nodes_to_rerun(compare_plans(old, plan, keep))
         hash = self.apply(RegisterPlan(encode(plan), **self.stamp())).result
         command = UpgradeRun(run, hash, generation or record.generation, b"{}", rerun, inside, note="upgraded by ann")
-        return self.apply(replace(command, **self.stamp()))
+        return self.apply(replace(command, from_step=from_step, **self.stamp()))
 
     def resolve(self, key: tuple[int, int, int], had_effect: bool, value: bytes | None = None) -> Applied:
         """Resolve an uncertain or parked step."""

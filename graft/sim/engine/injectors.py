@@ -16,7 +16,6 @@ from graft.engine.commands import (
     RegisterMember,
     RegisterPlan,
     RemoveRuns,
-    RetryRun,
     SetClockOffset,
     StartRun,
     SweepRun,
@@ -32,6 +31,7 @@ from graft.sim.engine.plans import SIGNALS, change_plan
 from graft.sim.engine.world import EngineWorld, key_of
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix
+from graft.statuses import FINAL
 
 MEMBERS: Final = ("a", "b", "c")
 ZONES: Final = {"a": "eu", "b": "eu", "c": "us"}  # for plans with affinity rules
@@ -164,15 +164,21 @@ def retry(world: EngineWorld, rng: SplitMix) -> None:
 def retry_from(world: EngineWorld, rng: SplitMix) -> None:
     """Retry from any stored step, including those of finished runs."""
     run = _pick_run(world, rng)
+    if step := _pick_stored_step(world, rng, run):
+        _submit(world, rng, lambda: world.retry(run, *step))
+
+
+def _pick_stored_step(world: EngineWorld, rng: SplitMix, run: int) -> tuple[int, int] | None:
+    """Return the scope and ordinal of a step of `run`, if it has any."""
     steps = [key for table, key in world.stored if table == "steps" and int.from_bytes(key[:8], "big") == run]
-    if steps:
-        key = rng.choice(sorted(steps))
-        scope, ordinal = int.from_bytes(key[8:12], "big"), int.from_bytes(key[12:], "big")
-        _submit(world, rng, lambda: world.apply(RetryRun(run, scope, ordinal, **world.stamp())))
+    if not steps:
+        return None
+    key = rng.choice(sorted(steps))
+    return int.from_bytes(key[8:12], "big"), int.from_bytes(key[12:], "big")
 
 
 def upgrade(world: EngineWorld, rng: SplitMix) -> None:
-    """Upgrade a run to a changed plan, sometimes keeping the results of changed nodes."""
+    """Upgrade a run to a changed plan, sometimes keeping the results of changed nodes or rerunning a step."""
     run, seed = _pick_run(world, rng), rng.u64()
     _submit(world, rng, lambda: upgrade_run(world, run, SplitMix(seed)))
 
@@ -184,14 +190,17 @@ def upgrade_run(world: EngineWorld, run: int, rng: SplitMix) -> None:
         record: Any = decode_record("runs", data)
         plan = change_plan(as_written(decode(world.stored["plans", bytes.fromhex(record.plan)])), rng)
         keep = [node.name for node in plan.root.nodes if rng.chance(150)]
-        move_run(world, run, plan, keep, record.generation)
+        from_step = _pick_stored_step(world, rng, run) if record.status in FINAL and rng.chance(500) else None
+        move_run(world, run, plan, keep, record.generation, from_step)
 
 
-def move_run(world: EngineWorld, run: int, plan: Plan, keep: list[str], generation: int) -> None:
+def move_run(
+    world: EngineWorld, run: int, plan: Plan, keep: list[str], generation: int, from_step: tuple[int, int] | None = None
+) -> None:
     """Repeat an upgrade until the affected attempts have stopped."""
     if ("runs", run_key(run)) not in world.stored:
         return
-    applied = world.upgrade(plan, keep, run, generation)
+    applied = world.upgrade(plan, keep, run, generation, from_step)
     if applied.refused is None:
         world.fired["upgraded"] += applied.result
         if not applied.result:
