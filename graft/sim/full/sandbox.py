@@ -341,6 +341,10 @@ class TrackedConnection(sqlite3.Connection):
 
     file = ""
 
+    def __del__(self) -> None:
+        with suppress(sqlite3.Error):
+            sqlite3.Connection.close(self)  # without a ResourceWarning, since a simulated crash skips the task's close
+
 
 @cache
 def _tracked(factory: type[sqlite3.Connection]) -> type[sqlite3.Connection]:
