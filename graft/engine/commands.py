@@ -46,7 +46,7 @@ wait timeouts. Reused results are not undone. Only pure steps are cached under a
 must be confirmed stopped. A request confirmed with 303 had its effect and is not retried.
 9: A preempted job restarts unless the flow handles that. An unstarted job had no effect. Schedules inherit pauses.
 An idempotency key is added once among the descendants of a step. A flow that a forced failover paused stays paused.
-Runs count their tolerated failures.
+Runs count their tolerated failures. A trigger forgets the firings with the most frequent outcome first.
 """
 
 FAIR_RULES: Final = 3

@@ -23,7 +23,7 @@ DESCRIPTION: Final = "Timestamps are Unix time in milliseconds. Errors are probl
 IDEMPOTENCY_KEY: Final = {
     "name": idempotency.HEADER,
     "in": "header",
-    "description": "A unique value, such as a UUID. Repeating the request with it returns the first response.",
+    "description": "A unique value, such as a UUID. A request that repeats it has no further effect.",
     "schema": {"type": "string", "pattern": idempotency.KEY_PATTERN},
 }
 
@@ -55,7 +55,7 @@ class _Builder:
         problem = {"description": "An error", "content": {PROBLEM_JSON: {"schema": self._schema(Problem)}}}
         operation: Schema = {
             "operationId": route.name,
-            "tags": [route.path.split("/")[1]],
+            "tags": [route.path.split("/")[1].removesuffix(".json")],
             "summary": summary,
             "description": description,
             "security": [] if route.rule == PUBLIC else [{"token": []}],

@@ -131,3 +131,17 @@ def test_header_of_another_scheme_is_a_warning(tmp_path, keys, scheme):
     flow = compiled(tmp_path / "flow.toml", f"{FLOW}triggers = [{{ secret = 'HOOK', {keys} }}]\n")
     expected = [f'set webhook = "{scheme}", and remove `header`'] if scheme else []
     assert [warning.suggestion for warning in flow.warnings if warning.code == "GR522"] == expected
+
+
+@pytest.mark.parametrize(
+    ("when", "count"),
+    [
+        ("default(trigger.headers['X-Test'], 'no') == 'no'", 1),
+        ("'X-Test' not in trigger.headers", 1),
+        ("trigger.headers.Host == 'a'", 1),
+        ("trigger.headers['x-test'] == trigger.body['X-Test']", 0),
+    ],
+)
+def test_a_header_name_with_capitals_is_a_warning(tmp_path, when, count):
+    trigger = f"""triggers = [{{ secret = 'HOOK', webhook = 'token', when = "{when}" }}]\n"""
+    assert [warning.code for warning in compiled(tmp_path / "flow.toml", FLOW + trigger).warnings] == ["GR523"] * count

@@ -29,3 +29,13 @@ async def test_answers_name_the_user_and_the_values(api):
         "audit[1]": ("Audit 2?", "failed", "rejected by bob", {}),
     }
     assert (await api.get("/runs/other/answers")).status_code == 404
+
+
+async def test_an_approval_can_be_tied_to_the_prompt_that_was_seen(api):
+    await api.run("[nodes.review]\nwait = 'approval'\n")
+    [seen] = (await api.read("/inbox"))["items"]
+    stale = await api.post("/runs/r/approve", json={"path": "review", "since": seen["since"] - 1})
+    assert (stale.status_code, "prompt that you saw" in stale.text) == (409, True)
+    for _ in range(2):
+        body = {"path": "review", "since": seen["since"]}
+        assert (await api.post("/runs/r/approve", json=body, headers={"Idempotency-Key": "k"})).is_success

@@ -481,4 +481,21 @@ CODES: tuple[Code, ...] = (
         """,
         fix=("'hmac'\n        header = 'Stripe-Signature'", "'stripe'"),
     ),
+    code(
+        "GR523",
+        "trigger does not read the event",
+        """
+        A param is a template, so it needs `${ … }` around an expression. The names in `trigger.headers` are in lower
+        case. This is a warning.
+        """,
+        """
+        params.path = { type = 'string' }
+        [nodes.hello]
+        exec = ['echo', '${ params.path }']
+        [[triggers]]
+        file = 'incoming/*.csv'
+        params.path = 'trigger.path'
+        """,
+        fix=("'trigger.path'", "'${ trigger.path }'"),
+    ),
 )

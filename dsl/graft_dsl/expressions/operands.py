@@ -230,7 +230,9 @@ def suggest_conversion(text: str, expected: Type, got: Type) -> str | None:
         return f"`round({text})` or `int({text})`"
     if target in ("int", "float") and (is_string(got) or got == "bool"):
         return f"`{target}({text})`"
-    if target == "bool" and (is_number(got) or is_string(got) or head(got) in ("list", "record", "table")):
+    if target == "bool" and is_string(got):
+        return "compare it with `==` or `!=`"  # `bool` would also make "false" true
+    if target == "bool" and (is_number(got) or head(got) in ("list", "record", "table")):
         return f"`bool({text})`, or a comparison"
     if head(target) == "list" and head(got) != "union" and assignable(got, target[1]):
         return f"`[{text}]`"

@@ -85,7 +85,8 @@ def parse_bare(text: str, names: Iterable[str] = ()) -> Parsed:
     parsed = parse_template(stripped, names)
     if parsed.tree[0] == "format" and not parsed.problems:
         message = "expected a single expression, got a string template"
-        return Parsed(text, parsed.tree, parsed.refs, (Problem("GR110", message, 0, len(text)),))
+        problem = Problem("GR110", message, 0, len(text), suggestion="remove each `${` and its `}`")
+        return Parsed(text, parsed.tree, parsed.refs, (problem,))
     return _shift_spans(parsed, text, text.index("$"))
 
 

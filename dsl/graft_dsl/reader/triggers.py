@@ -5,19 +5,23 @@ from __future__ import annotations
 import glob
 import os
 import re
+from contextlib import suppress
 from typing import Any, Final
 
+from graft.errors import ExpressionError
+from graft.expressions import Tree, walk
 from graft.plan import DeclaredSecret
 from graft.plan.deployment import LOCAL_NAME, MAX_TRIGGERS, SIGNATURE_HEADERS, DeclaredTrigger, TriggerKind
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import FlowDecl, StartRuleDecl
 from graft_dsl.diagnostics import At
-from graft_dsl.grammar.triggers import KIND_KEYS, event_type, kinds_in
+from graft_dsl.grammar.triggers import ANY_EVENT_TYPE, KIND_KEYS, event_type, kinds_in
 from graft_dsl.reader.start_rules import NAME_FORM, check_params, params_tree
 from graft_dsl.suggest import quoted
 
 DEFAULT_SETTLE_MS: Final = 10_000
 
+_EVENT_FIELD: Final = re.compile(r"trigger\.(" + "|".join(name for name, _ in ANY_EVENT_TYPE[1]) + r")\b")
 _INVALID_TEXT: Final = (
     ("header", r"[^A-Za-z0-9_-]", "a header name, without a colon or a value"),
     ("marker", r"[/\\*?\0]", 'a suffix for the name of the file, such as ".done"'),
@@ -45,6 +49,7 @@ def check_triggers(flow: FlowDecl) -> None:
             _check_secret(flow, trigger)
             _check_header(flow, trigger)
         _check_expressions(flow, trigger)
+        _check_event_reads(flow, trigger)
 
 
 def _check_name(flow: FlowDecl, trigger: StartRuleDecl, name: str, seen: dict[str, At]) -> None:
@@ -113,6 +118,35 @@ def _check_expressions(flow: FlowDecl, trigger: StartRuleDecl) -> None:
     if delivery_id.constant:
         message = "with a constant `delivery_id`, only the first delivery would start a run"
         flow.report.error("GR521", message, delivery_id.at, suggestion='delivery_id = "${ trigger.body.id }"')
+
+
+def _check_event_reads(flow: FlowDecl, trigger: StartRuleDecl) -> None:
+    """Warn about expressions that are valid, but do not read the event."""
+    params = trigger.keys.get("params")
+    values = list(params.items.values()) if params is not None and isinstance(params.items, dict) else []
+    for expr in values:
+        match expr.tree:
+            case ("const", str(text)) if _EVENT_FIELD.match(text):
+                message = "this param gets the text itself, not a value from the event"
+                flow.report.warning("GR523", message, expr.at, suggestion=f'"${{ {text} }}"')
+    for expr in [*values, *filter(None, map(trigger.keys.get, ("when", "delivery_id")))]:
+        with suppress(ExpressionError):  # it is too deep, which has been reported
+            for name in filter(None, map(_header_name, walk(expr.tree))):
+                if name != name.lower():
+                    message = f"header names are in lower case, so {quoted(name)} is never found"
+                    flow.report.warning("GR523", message, expr.at, suggestion=f"use {quoted(name.lower())}")
+
+
+def _header_name(tree: Tree) -> str | None:
+    """Return the name of the header that an expression looks up, if it does."""
+    match tree:
+        case (
+            ("attr", table, str(name))
+            | ("index", table, ("const", str(name)))
+            | ("compare", ("const", str(name)), (("in" | "not in", table),))
+        ) if table == ("attr", ("var", "trigger"), "headers"):
+            return name
+    return None
 
 
 def build_triggers(flow: FlowDecl) -> tuple[DeclaredTrigger, ...]:

@@ -10,6 +10,7 @@ run cannot be removed in between, because the leader still has to read its param
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final
@@ -144,7 +145,11 @@ def read_receipt(data: bytes) -> tuple[int, bool]:
 def _record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, reason: str) -> None:
     s.edit(trigger)
     firing = TriggerFiring(s.meta.clock, label[:MAX_TEXT_LENGTH], outcome, run_id, reason[:MAX_TEXT_LENGTH])
-    trigger.past = (*trigger.past, firing)[-MAX_PAST:]
+    past = [*trigger.past, firing]
+    if len(past) > MAX_PAST and s.meta.rules >= 9:  # so that a burst of one outcome does not hide the others
+        counts = Counter(entry.outcome for entry in past)
+        past.remove(max(past, key=lambda entry: counts[entry.outcome]))
+    trigger.past = tuple(past[-MAX_PAST:])
 
 
 def report(s: State, command: ReportTrigger) -> None:

@@ -157,7 +157,7 @@ class ActiveTrigger:
         except StorageError:
             raise
         except GraftError as error:
-            return command(FAILED, " ".join(error.message.split())[:MAX_TEXT_LENGTH])
+            return command(FAILED, _one_line(error.message)[:MAX_TEXT_LENGTH])
         record = START_RECORDER.get() if self.host.driver.version >= AppendAudit.since_version else None
         return command(STARTED, "", run_id, params, key, record(run_id) if record else None, event.may_repeat)
 
@@ -202,6 +202,11 @@ def evaluate(tree: Tree, data: dict[str, Any], key: str, blobs: DecisionBlobs | 
         return exported(LoadingPrograms(ProgramCache(), blobs, may_spill=False, redacts=False)[tree](lookup))
     except ExpressionError as error:
         raise ExpressionError(f"`{key}`: {error.message}") from None
+
+
+def _one_line(message: str) -> str:
+    """Join the lines of a message, which may end with a list."""
+    return " ".join(message.replace(":\n  - ", ": ").replace("\n  - ", "; ").split())
 
 
 def _check_size(params: bytes) -> None:

@@ -12,9 +12,11 @@ from msgspec import Meta
 
 from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
+from graft.api.json_records import walk_steps
 from graft.api.protocol import Service
 from graft.engine.scheduler.admission import KEY_HELD
-from graft.errors import GraftError
+from graft.errors import GraftError, RunConflict
+from graft.statuses import FINAL
 from graft.web.problems import Problem, to_problem
 from graft.web.records import ReasonRequest, StartIfAbsent
 from graft.web.routing import Route
@@ -46,11 +48,17 @@ class ResolveRequest:
 
 @frozen
 class ApproveRequest:
-    """An approval. `data` has a value for each field of the approval's form."""
+    """An approval.
+
+    Attributes:
+        data: A value for each field of the approval's form.
+        since: That of the inbox item that the approver saw. If the step has been rerun since, the result is a conflict.
+    """
 
     path: StepPath
     data: Any = None
     reason: str = ""
+    since: int | None = None
 
 
 @frozen
@@ -127,6 +135,12 @@ async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> N
 
 async def approve_step(service: Service, run_id: str, body: ApproveRequest, request_id: str) -> None:
     """Grant an approval."""
+    if body.since is not None:
+        view = await service.get(run_id, around=body.path, summarize=True)
+        step = next((step for step in walk_steps(view.steps) if step.path == body.path), None)
+        if step is None or (step.status not in FINAL and step.started_at != body.since):
+            message = f"{body.path} of run {run_id} no longer waits with the prompt that you saw"
+            raise RunConflict(message, hint="read the current one in the inbox")
     await service.submit(operations.Approve(run_id, body.path, body.data, body.reason, request_id))
 
 

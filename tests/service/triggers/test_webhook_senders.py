@@ -186,6 +186,15 @@ async def test_list_is_bounded_and_a_flood_takes_one_entry(triggers):
     assert "private" not in json.dumps(trigger) + repr(triggers.api.audit)
 
 
+async def test_a_burst_of_failures_does_not_hide_a_started_run(triggers):
+    await deploy(triggers, "stripe")
+    for body in [event(), *[event("evt_2", text=7)] * MAX_PAST]:
+        await post(triggers, body, sign("stripe", body))
+    firings = (await triggers.status()).firings
+    assert [firing.outcome for firing in firings] == ["failed"] * (MAX_PAST - 1) + ["started"]
+    assert firings[0].reason.startswith("invalid params: `text`")
+
+
 async def test_deliveries_stay_in_their_namespace(triggers):
     await deploy(triggers, "stripe")
     default, triggers.service = triggers.service, triggers.service.for_caller("ann", frozenset({"operator"}), "billing")

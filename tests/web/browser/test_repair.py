@@ -135,6 +135,7 @@ def test_run_again_copies_the_params_and_errors_appear_at_their_fields(browser, 
         for label, wrong, problem, right in (
             ("tags", "a, b", "as JSON", "[]"),
             ("tags", "[1]", "string", "[]"),
+            ("ticket", "2,50", "int", str(params["ticket"])),
             ("Run id", "first", "another run has this id", "second"),
         ):
             (control := dialog.get_by_label(label)).fill(wrong)

@@ -68,7 +68,7 @@ def test_rejections_stay_on_their_member(browser, page, cluster, tmp_path):
     with serve_ui(tmp_path / "a", browser) as ui:
         ui.open(page, "/flows/billing/triggers")
         stripe = page.get_by_role("region", name="stripe")
-        expect(stripe).to_contain_text("4 by member a since it started")
+        expect(stripe).to_contain_text("4 (since member a started)")
         expect(stripe.get_by_role("row")).to_contain_text(["Outcome", "3 times", "minutes old", "Duplicate", "Started"])
         expect(page.get_by_role("region", name="slack")).to_contain_text("URL check")
         check_accessibility(page)

@@ -2,6 +2,7 @@
 
 import type { Schemas } from "../api/client";
 import { FormError, valueControl } from "../api/errors";
+import { withoutBidi } from "../lib/bidi";
 import { asText, parseJson } from "../lib/json";
 import { Field } from "./Field";
 
@@ -55,16 +56,17 @@ function control(spec: ValueSpec, given: unknown) {
   if (spec.secret) return <input {...common} type="password" autoComplete="off" />;
   if (!isText(spec)) return <textarea {...common} className="mono" rows={2} placeholder="JSON" spellCheck={false} />;
   if (initial.includes("\n")) return <textarea {...common} rows={4} />;
-  if (type === "int" || type === "float")
-    return <input {...common} type="number" step="any" min={spec.min ?? undefined} max={spec.max ?? undefined} />;
+  // Numbers are text too, because a number input drops what it cannot parse: typing `2,50` gives 250.
   return <input {...common} type={type === "date" ? "date" : "text"} placeholder={TEXT_TYPES[type]} />;
 }
 
 export function ValueFields({ specs, values }: { specs: readonly ValueSpec[]; values?: Values }) {
   return specs.map((spec) => {
     const note = [!choicesOf(spec) && spec.type, spec.required && "required"].filter(Boolean).join(" · ");
+    const text = toText(spec, values?.get(spec.name) ?? spec.default);
+    const warning = withoutBidi(text) !== text && `The value had characters that reorder text: ${text}`;
     return (
-      <Field key={spec.name} label={spec.name} note={note} hint={spec.doc}>
+      <Field key={spec.name} label={spec.name} note={note} hint={warning || spec.doc}>
         {control(spec, values?.get(spec.name))}
       </Field>
     );

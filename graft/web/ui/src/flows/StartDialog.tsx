@@ -1,6 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { useNavigate } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
+import { FormError } from "../api/errors";
 import { ActionDialog, Async, Dialog, Field, Notice, readValues, ValueFields, type ValueSpec } from "../components";
 import { runUrl } from "../lib/urls";
 import { forRun } from "../run/resources";
@@ -37,8 +38,11 @@ export function StartDialog({ name, like, onClose }: { name: string; like?: stri
     );
   const { params: specs, deployment } = flow.data;
   const { values, omitted } = splitParams(specs, earlier.data);
-  function start(form: FormData) {
+  async function start(form: FormData) {
     const body = { params: readValues(specs, form, values), run_id: String(form.get("run_id")).trim() || null };
+    // The API would return the existing run, if it has the same params.
+    if (body.run_id && (await api.GET("/api/v1/runs/{run_id}/params", forRun(body.run_id))).data)
+      throw new FormError("No run was started.", new Map([["run_id", "another run has this id"]]));
     return unwrap(api.POST("/api/v1/flows/{name}/runs", { params: { path: { name } }, headers, body }));
   }
   return (

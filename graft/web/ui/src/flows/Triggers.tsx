@@ -42,7 +42,7 @@ const COLUMNS: Column<Schemas["FiringView"]>[] = [
 function Rejections({ trigger: { member, rejected } }: { trigger: Schemas["TriggerView"] }) {
   return (
     <>
-      {rejected ? formatCount(rejected) : "None"} <span className="muted">by member {member} since it started</span>
+      {rejected ? formatCount(rejected) : "None"} <span className="muted">(since member {member} started)</span>
     </>
   );
 }

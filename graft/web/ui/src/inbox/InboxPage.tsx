@@ -37,6 +37,8 @@ export function InboxPage() {
               <div className={runId && "inbox-unclamped"}>
                 <InboxEntries items={items} />
               </div>
+            ) : runId ? (
+              <p className="card-body muted">Nothing needs a response.</p>
             ) : (
               <Empty icon={CheckCheck} tone="success" title="Nothing needs a response">
                 Approvals, uncertain steps, steps that are out of retries and paused runs appear here.

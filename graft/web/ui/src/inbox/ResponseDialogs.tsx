@@ -40,7 +40,7 @@ export function ApproveDialog({ item, onClose }: Props) {
     gcTime: 0,
   });
   async function approve(form: FormData) {
-    const body = { path, data: readValues(query.data!.fields, form), reason: readReason(form) };
+    const body = { path, since: item.since, data: readValues(query.data!.fields, form), reason: readReason(form) };
     await unwrap(api.POST("/api/v1/runs/{run_id}/approve", { ...request, body }));
   }
   return (

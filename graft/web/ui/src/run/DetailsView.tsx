@@ -33,6 +33,7 @@ function RunArtifacts({ runId }: { runId: string }) {
 export function DetailsView({ run }: { run: Run }) {
   return (
     <div className="run-content scroll" tabIndex={0}>
+      <h2 className="sr-only">Details</h2>
       <div className="columns">
         <div className="stack">
           <Section title="Run">
