@@ -7,13 +7,14 @@ The latter is one `Upgrade`, which reopens a finished run as a retry does. The c
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from pathlib import Path
+from pathlib import Path, PurePath
 from shlex import quote
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
+from graft.api.bundles import split_base
 from graft.api.json_records import walk_steps
 from graft.api.operations import Resume, Retry, Upgrade
 from graft.api.runs import is_in_step
@@ -33,6 +34,7 @@ from graft.app.runs import resolve_run_id
 from graft.errors import RunConflict
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
+from graft.plan.actions import PythonAction
 from graft.plan.calls import is_async
 from graft.statuses import FINAL, MANUAL
 
@@ -108,6 +110,8 @@ async def preview_on_version(reader: RunReader, run: RunView, path: str | None, 
         migration = plan_migration(run, target.content.plan, target.stale.reasons)
         preview = await preview_retry(reader, run, path, migration)
         warnings = list(_kept_result_warnings(run, target, preview))
+        warnings += await _data_file_warnings(reader, run, target, preview)
+        warnings += await _param_warnings(reader, run, target, versions.own)
     return evolve(
         preview,
         flow=run.name,
@@ -127,6 +131,43 @@ def _kept_result_warnings(run: RunView, target: Target, preview: RetryPreview) -
             nodes_by_file.setdefault(f"{change.file} {change.suspicion or 'has changed'}", []).append(change.node)
     for event, nodes in nodes_by_file.items():
         yield f"{event}, but the earlier result of {join_names(nodes)} is kept. Rerun from there to recompute it."
+
+
+async def _data_file_warnings(reader: RunReader, run: RunView, target: Target, preview: RetryPreview) -> list[str]:
+    """Report changed data files that a kept Python step may have read. Only the reads of cached steps are recorded."""
+    from graft.app.analysis.changed_files import bundled_files
+    from graft.app.analysis.deployment_changes import read_manifest
+
+    kept = [step for step in walk_steps(run.steps) if any(is_in_step(step.path, path) for path in preview.kept)]
+    if not any(step.kind == PythonAction.kind for step in kept) or not split_base(target.content.base):
+        return []
+    old = {file.path: file.sha256 for file in await bundled_files(reader, run)}
+    known = [*(change.file for change in (*target.stale.rerun, *target.stale.kept)), target.content.source]
+    files = [
+        path
+        for path, file in (await read_manifest(reader, target.content.base)).items()
+        if old.get(path, file.sha256) != file.sha256
+        and not path.endswith((".py", ".sh"))
+        and not any(PurePath(name).name == PurePath(path).name for name in known)
+    ]
+    advice = "If a kept Python step reads such a file, rerun from that step."
+    return [f"{join_names(files)} {'has' if len(files) == 1 else 'have'} changed. {advice}"] if files else []
+
+
+async def _param_warnings(reader: RunReader, run: RunView, target: Target, own: int | None) -> list[str]:
+    """Report new defaults and schedule params, which do not apply to an existing run."""
+    old = {param.name: param.default for param in run.plan.root.params}
+    new = {param.name: param.default for param in target.content.plan.root.params}
+    names = [name for name, default in new.items() if default is not None and old.get(name) not in (None, default)]
+    changes = [f"the default of {join_names(names)}"] if names else []
+    if run.schedule and own is not None:
+        before, after = (
+            next((schedule.params for schedule in version.schedules if schedule.name == run.schedule), None)
+            for version in ((await reader.deployment(run.name, own)).content, target.content)
+        )
+        changes += ["the params of the schedule"] * (after is not None and after != before)
+    advice = "but this run keeps the params that it started with. To use the new ones, start a new run"
+    return [f"Version {target.number} changes {' and '.join(changes)}, {advice}."] if changes else []
 
 
 async def submit_retry(service: Service, run_id: str, path: str | None, reason: str, target: Target | None) -> None:

@@ -137,6 +137,8 @@ class _Dispatcher:
             reported = _client_error(route, error)
             if not has_started:  # otherwise the server aborts the incomplete response
                 await problem_response(reported)(request.scope, request.receive, send)
+            elif isinstance(reported, HttpError):
+                log.warning("%s %s was aborted: %s", route.method, route.path, reported.message)
 
     async def _authorize(self, route: Route, request: Request) -> Call:
         """Return the call, or raise HttpError if the caller may not use the route."""

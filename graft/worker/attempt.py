@@ -52,7 +52,9 @@ if TYPE_CHECKING:
 EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
 NO_STREAM = "`ctx.emit` has no effect on an external executor, in a simulation, or before cluster version 12"
-_DENIED = re.compile("permission|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE)
+_DENIED = re.compile(
+    "permission(?!error)|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE
+)
 
 
 def reducible(fields: Sequence[StateField], data: bytes) -> bytes:

@@ -94,7 +94,7 @@ def test_every_arrow_layout_survives_windows(batch_rows):
     assert [{name: row[name] for name in plain} for row in stored.json()] == table.select(plain).to_pylist()
     row = dict(zip(table.column_names, stored.preview()["rows"][3], strict=True))
     assert (row["time"], row["decimal"], row["pair"]) == ("1970-01-01 01:00:00.003+0100", "0.75", "[3, -3]")
-    assert (row["duration"], row["uuid"]) == ("0:00:00.000003", "03030303-0303-0303-0303-030303030303")
+    assert (row["duration"], row["uuid"]) == ("0.000003s", "03030303-0303-0303-0303-030303030303")
 
 
 def polars_frame():
@@ -147,7 +147,7 @@ def test_every_pandas_column_survives_windows():
     rows = stored.preview()["rows"]
     assert rows[1][:2] + rows[1][6:10] == [None] * 6
     assert rows[3][:2] == ["3", "0.3"]
-    assert rows[3][7:10] == ["2026-01-01 03:00:00", "2026-01-01 03:00:00+09:00", "3:00:00"]
+    assert rows[3][7:10] == ["2026-01-01 03:00:00", "2026-01-01 03:00:00+09:00", "10800s"]
     assert rows[3][-3:] == ["(-1, 5]", "2026-01", "0"]
     assert [row["arrow"] for row in stored.json()] == WORDS
 

@@ -159,6 +159,10 @@ async def test_the_timeline_has_the_failed_and_the_slowest_items_of_a_large_map(
     slowest = sorted(view.step_ms(step) for step in walk_steps(view.steps[0].children))[-5:]
     assert sorted(item["took_ms"] for item in items.values())[-5:] == slowest
     assert load["omitted_items"] == 120 - len(items) >= 112
+    explained = {
+        step["path"] for step in (await api.read("/runs/r/explanation"))["steps"] if step["status"] == "failed"
+    }
+    assert explained >= {"load[7]", "load[57]", "load[107]"}
 
 
 async def test_a_duration_stops_growing_while_the_run_is_paused(api):
@@ -204,7 +208,7 @@ async def test_a_backfill_of_earlier_dates_does_not_hide_a_failure(api, monkeypa
 
     await api.service.start_run(Start(api.compile(NIGHTLY).plan, {"day": "2020-01-01"}, api.base, "manual"))
     await api.engine.wait("manual")
-    assert await failing() == []
+    assert await failing() == [(later[-1], 2)]
 
 
 def test_a_failed_backfill_is_reported_until_a_later_success():

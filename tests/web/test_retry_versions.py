@@ -1,11 +1,14 @@
 """Retries and reruns on another deployed version, starting a run again, and diffs between versions."""
 
+import re
+
 import pytest
 import trio
 
 from graft.api.deployed_flows import package_flow
 from graft.api.operations import Upgrade
 from graft.api.runs import is_in_step
+from graft.app.analysis.upgrade_preview import upgrade_effects
 from graft.app.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
 from graft.app.flows.loading import compile_flow
 from graft.errors import Denied
@@ -148,6 +151,67 @@ async def test_changed_scripts_rerun_and_changed_data_is_reported(api):
     preview, succeeded = await retry(api, version=2)
     assert (preview["rerun"], succeeded) == (["a", "c"], ["a"])
     assert preview["warnings"][0].startswith("b.txt has changed, but the earlier result of b is kept")
+
+
+TOLERATED = """
+[nodes]
+pull = { for_each = [1, 0], tolerate = 1, value = "${ 1 / item }" }
+a = { needs = ["pull"], run = "sh a.sh" }
+b = { needs = ["pull"], run = "cat b.txt" }
+last = { needs = ["a", "b"], fail = "no" }
+"""
+PARTLY_RERUN = """
+[nodes.each]
+for_each = [1, 0]
+nodes.pull.value = "${ 1 / item }"
+nodes.b = { needs = ["pull"], run = "cat b.txt" }
+max_parallel = 1
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flow", "rerun", "kept"),
+    [(TOLERATED, {"a"}, "b"), (PARTLY_RERUN, set(), "each/b")],
+    ids=["tolerated", "partly rerun"],
+)
+async def test_a_failed_item_does_not_hide_a_changed_file(api, flow, rerun, kept):
+    for run_id, text in (("r", "echo 1"), ("s", "echo 2")):
+        for name in ("a.sh", "b.txt"):
+            (api.base / name).write_text(text)
+        await deploy(api, flow)
+        await start(api, run_id)
+    preview, succeeded = await retry(api, version=2)
+    assert set(succeeded) == rerun <= set(preview["rerun"])
+    assert any(f"b.txt has changed, but the earlier result of {kept} is kept" in text for text in preview["warnings"])
+
+
+async def test_the_plan_of_an_upgrade_keeps_a_map_with_a_tolerated_failure(api):
+    view = await api.run(re.sub("run = .*? }", "value = 1 }", TOLERATED))
+    effects = {effect.path: effect.kind for effect in upgrade_effects(view, view.plan, ())}
+    assert effects == {"pull": "keep", "a": "keep", "b": "keep", "last": "rerun"}
+
+
+@pytest.mark.slow
+async def test_a_preview_reports_kept_params_and_files_that_python_may_read(api):
+    flow = """
+params = {{ rate = {{ type = "int", default = {0} }}, table = {{ type = "string" }} }}
+schedules = [{{ cron = "0 0 * * *", params.table = "t{0}" }}]
+nodes.a.python = "query:run"
+nodes.b = {{ needs = ["a"], fail = "no" }}
+"""
+    (api.base / "query.py").write_text("def run(): return open('q.sql').read()")
+    for number in (1, 2):
+        (api.base / "q.sql").write_text(f"select {number}")
+        await deploy(api, flow.format(number))
+        if number == 1:
+            [run_id] = (await api.post_ok("/schedules/f/backfill", start="2024-01-01", end="2024-01-01")).json()[
+                "started"
+            ]
+            await api.engine.wait_end(run_id)
+    files, params = (await api.read(f"/runs/{run_id}/retry-preview", version=0))["warnings"]
+    assert files.startswith("q.sql has changed")
+    assert params.startswith("Version 2 changes the default of rate and the params of the schedule")
 
 
 @pytest.mark.slow

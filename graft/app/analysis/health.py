@@ -57,13 +57,15 @@ def open_failures(runs: Iterable[RunSummary]) -> list[RunSummary]:
     """Return the failed runs of a flow that no success has cleared, latest first. `runs` is ordered newest first.
 
     A success clears the failures that precede it both in start time and in nominal time. So a backfill does not hide
-    the failure of a later date, and its own failures are not hidden by the runs that came before it.
+    the failure of a later date, and its own failures are not hidden by the runs that came before it. Only a scheduled
+    run clears the failure of another.
     """
-    failures, cleared_until = [], 0
+    failures, cleared_until, scheduled_until = [], 0, 0
     for run in sorted(runs, key=attrgetter("started_at"), reverse=True):
         if run.status == "succeeded":
             cleared_until = max(cleared_until, run.nominal_time)
-        elif run.status in BAD and run.nominal_time > cleared_until:
+            scheduled_until = max(scheduled_until, run.scheduled_for or 0)
+        elif run.status in BAD and run.nominal_time > (cleared_until if run.scheduled_for is None else scheduled_until):
             failures.append(run)
     return _latest_first(failures)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,8 +12,9 @@ from graft.api.bundles import split_base
 from graft.api.json_records import walk_steps
 from graft.app.analysis.changed_files import FileChange, changed_files, walk_nodes
 from graft.app.analysis.outline import downstream_nodes, plan_path
+from graft.app.analysis.retry_preview import Migration, reopened_scopes
 from graft.app.analysis.reused_types import check_reused_types
-from graft.app.analysis.upgrade_preview import FAILED, upgrade_effects
+from graft.app.analysis.upgrade_preview import FAILED, plan_migration, upgrade_effects
 from graft.plan.actions import PythonAction
 from graft.statuses import FINAL
 
@@ -49,6 +50,8 @@ async def stale_steps(
             for fate in upgrade_effects(run, plan, keep, reasons)
             if fate.kind == "keep" or fate.reason == FAILED
         }
+        if run.status in FINAL:  # a node in a map can rerun for some items and be kept for others
+            reused_paths.update(_kept_nodes(plan_migration(run, plan, reasons, keep)))
         return [change for change in changes if _is_in(change.node, reused_paths) and not _is_in(change.node, keep)]
 
     reused = [
@@ -63,6 +66,12 @@ async def stale_steps(
     changes = retained(await changed_files(source, run, base, (node.name for node in run.plan.root.nodes)), {})
     rerun = [change for change in changes if _can_rerun(run, base, change)]
     return StaleSteps(rerun, retained(changes, StaleSteps(rerun, ()).reasons))
+
+
+def _kept_nodes(migration: Migration) -> Iterator[str]:
+    """Yield the nodes of which a retry keeps a successful step."""
+    for scope in reopened_scopes(migration.view, None, changed=migration.changed):
+        yield from (plan_path(step.path) for step in scope.kept if step.status == "succeeded")
 
 
 def stale_warning(change: FileChange, run_id: str, flags: str) -> str:

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import evolve, frozen
 
-from graft.api.json_records import walk_steps
-from graft.api.runs import StepView
+from graft.api.runs import StepView, is_in_step
 from graft.app.analysis.outline import plan_nodes, plan_path, topological_order
 from graft.app.analysis.retry_preview import Migration, undone_steps
 from graft.errors import RunConflict
@@ -63,10 +62,10 @@ def upgrade_effects(
     yield from (NodeEffect(path, "gone") for path, change in changes.items() if change.fate == "gone")
 
 
-def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str]) -> Migration:
+def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str], keep: Sequence[str] = ()) -> Migration:
     """Apply a new plan to the view of a run, so that the rules of a retry predict the upgrade step by step."""
     plan = align_plan(view.plan, flow)
-    changes = {change.path: change for change in compare_plans(view.plan, plan, (), stale)}
+    changes = {change.path: change for change in compare_plans(view.plan, plan, keep, stale)}
     nodes, changed = plan_nodes(plan), dict[str, bool]()
     added = [path for path, change in changes.items() if change.fate == "new"]
 
@@ -83,7 +82,7 @@ def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str]) -> Migra
                 yield StepView(f"{parent}/{node.name}" if parent else node.name, node.name, node.kind, "pending")
 
     migrated = evolve(view, plan=plan, steps=tuple(migrate(view.steps, "")))
-    effects = list(upgrade_effects(view, plan, (), stale))
+    effects = list(upgrade_effects(view, plan, keep, stale))
     interrupted = [effect.path for effect in effects if effect.kind in ("rerun", "new")]
     return Migration(migrated, changed, interrupted, [effect.path for effect in effects if effect.kind == "gone"])
 
@@ -101,9 +100,17 @@ class _UpgradePlanner:
         self._plan, self._changes, self._is_finished = plan, changes, view.status in FINAL
         self._undone = {plan_path(path) for path in undone_steps(view.steps)} if self._is_finished else set()
         self._statuses: dict[str, set[str]] = {}  # by node, including its map items
-        for step in walk_steps(view.steps):
+        self._add_statuses(view.steps, is_kept=False)
+
+    def _add_statuses(self, steps: Sequence[StepView], *, is_kept: bool) -> None:
+        """Record steps. Those in a scope that has succeeded and stays closed are kept, even if they failed."""
+        for step in steps:
+            path = plan_path(step.path)
             if (step.started_at or step.status in ("succeeded", "skipped")) and undone_path(step.path) is None:
-                self._statuses.setdefault(plan_path(step.path), set()).add(step.status)
+                self._statuses.setdefault(path, set()).add("succeeded" if is_kept else step.status)
+            change = self._changes.get(path)
+            is_reopened = (change and change.is_inside) or any(is_in_step(undone, path) for undone in self._undone)
+            self._add_statuses(step.children, is_kept=is_kept or (step.status == "succeeded" and not is_reopened))
 
     def plan_block(self, block: Block, prefix: str) -> list[NodeEffect]:
         effects: list[NodeEffect] = []

@@ -157,11 +157,12 @@ def waiting_text(summary: RunSummary, reasons: str) -> str:
 
 def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reasons: str = "") -> list[Span]:
     waits_for = waiting_text(summary, reasons) or (summary.reason if summary.status == "queued" else "")
-    fetch = styles.display_status(summary.condition)
+    status = styles.display_status(summary.condition)
+    label = formatting.status_label(summary.condition) + (f", {summary.tolerated} failed" if summary.tolerated else "")
     return [
         (summary.run_id, ""),
         (summary.name, ""),
-        (f"{styles.symbol(fetch, unicode=unicode)} {formatting.status_label(summary.condition)}", styles.style(fetch)),
+        (f"{styles.symbol(status, unicode=unicode)} {label}", styles.style(status)),
         (formatting.timestamp(summary.started_at), "dim"),
         (formatting.duration(summary.took_ms(now)), "dim"),
         *([(display_reason(waits_for), "yellow")] if waiting else []),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from decimal import Decimal
 from functools import partial
 from itertools import islice, product
 from typing import Any, Final
@@ -14,6 +15,9 @@ from graft.values.tables.columns import UNNAMED, Column, ReadWindow, Window, pla
 from graft.values.tables.payload import Payload
 from graft.values.tables.sections import WindowReader
 
+_UNIT_SECONDS: Final = {"W": (604_800, 0), "D": (86_400, 0), "h": (3600, 0), "m": (60, 0)} | {
+    unit: (1, -3 * power) for power, unit in enumerate(("s", "ms", "us", "ns", "ps", "fs", "as"))
+}  # a factor and a power of ten
 _ARROW_UNITS: Final = (("s", 1), ("ms", 1), ("us", 1), ("ns", 1))
 
 
@@ -69,10 +73,13 @@ def _cells(values: Any, missing: Any) -> list[Any]:
 
 
 def _duration(value: Any) -> str:
-    if np.datetime_data(value.dtype)[0] in ("Y", "M", "generic"):
+    """Return a duration as exact seconds, unless its unit has no fixed length."""
+    unit, multiple = np.datetime_data(value.dtype)
+    if unit not in _UNIT_SECONDS:
         return str(value)
-    microseconds = value.astype("timedelta64[us]")
-    return str(microseconds.item() if microseconds == value else value)
+    factor, exponent = _UNIT_SECONDS[unit]
+    seconds = format(Decimal(f"{int(value.astype('int64')) * multiple * factor}e{exponent}"), "f")
+    return (seconds.rstrip("0").rstrip(".") if exponent else seconds) + "s"
 
 
 def _to_arrow(values: Any, missing: Any) -> Any:

@@ -45,6 +45,8 @@ def _cells(values: Any) -> list[Any]:
     if types.is_timestamp(type_) or types.is_time(type_) or types.is_date(type_):
         values = values.cast(pa.string())  # Python's types have neither nanoseconds nor all years
     cells: list[Any] = values.to_pylist()
+    if types.is_decimal(type_):
+        return [None if cell is None else format(cell, "f") for cell in cells]
     return list(map(plain, cells)) if type_.num_fields or isinstance(type_, pa.BaseExtensionType) else cells
 
 

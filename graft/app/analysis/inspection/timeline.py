@@ -25,6 +25,7 @@ from graft.app.analysis.inspection.records import (
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.app.analysis.step_details import reconstruct_attempts
 from graft.app.analysis.time_spent import ACTIVITIES, Interval
+from graft.statuses import BAD
 
 MAX_ATTEMPTS: Final = 100  # the latest of each step
 MAX_SAMPLED_MAPS: Final = 10  # each costs a scan of its items
@@ -120,8 +121,10 @@ async def read_explanation(reader: RunReader, run_id: str, now: int) -> Explanat
     events = await read_events(reader, run_id, list(tree.steps), tree.outline.seq)
     explanation = explain_run(tree.outline.view, events, now)
     spent = (ActivityTime(code, ACTIVITIES[code], took) for code, took in explanation.total().items() if took)
+    listed, notable = list(explanation.causes), await _notable_items(reader, tree)
+    listed += ((item, ()) for items in notable.values() for item in items if item.status in BAD)
     steps = (
         StepCauses(step.path, tree.view.condition_of(step), failure_reason(step), tuple(causes))
-        for step, causes in explanation.causes
+        for step, causes in listed
     )
     return Explanation(explanation.took_ms, explanation.elapsed_ms, tuple(spent), tuple(steps), _links(explanation))

@@ -7,6 +7,7 @@ import {
   use,
   useId,
 } from "react";
+import { Message } from "./Code";
 import "./field.css";
 
 /** The problem with each control of the enclosing form, by its `name`. */
@@ -35,7 +36,9 @@ export function Field({ label, note, hint, children }: Props) {
       {error && (
         <div id={`${id}-error`} className="field-error small" role="alert">
           <span className="sr-only">{label}: </span>
-          <p>{error}</p>
+          <p>
+            <Message text={error} />
+          </p>
         </div>
       )}
       {hint && (

@@ -8,6 +8,12 @@ interface Props<T> {
   onChange: (id: T) => void;
 }
 
+/** Scroll a narrow tab list sideways to its selected tab. */
+function reveal(tab: HTMLElement | null) {
+  const list = tab?.parentElement;
+  if (list) list.scrollLeft += Math.max(0, tab.getBoundingClientRect().right - list.getBoundingClientRect().right);
+}
+
 export function Tabs<T extends string>({ label, tabs, value, onChange }: Props<T>) {
   function move(event: KeyboardEvent, index: number) {
     const target = { ArrowLeft: index - 1, ArrowRight: (index + 1) % tabs.length, Home: 0, End: -1 }[event.key];
@@ -22,6 +28,7 @@ export function Tabs<T extends string>({ label, tabs, value, onChange }: Props<T
       {tabs.map((tab, index) => (
         <button
           key={tab.id}
+          ref={tab.id === value ? reveal : undefined}
           type="button"
           role="tab"
           aria-selected={tab.id === value}

@@ -157,6 +157,10 @@ export function Grid({ name }: { name: string }) {
           {humanize(status)}
         </span>
       ))}
+      <span className="legend row muted small wide-only">
+        <span className="dot" data-tone="success" data-has-failures="true" />
+        Tolerated failures
+      </span>
       <select aria-label="Runs shown" value={limit} onChange={(event) => setLimit(event.target.value)}>
         {LIMITS.map((limit) => (
           <option key={limit} value={limit}>

@@ -1,7 +1,7 @@
 import { Zap } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Badge, Card, Code, type Column, Empty, Facts, Notice, Table, Time, type Tone } from "../components";
+import { Badge, Card, Code, type Column, Empty, Facts, Message, Notice, Table, Time, type Tone } from "../components";
 import { formatCount, humanize, plural } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import type { Flow } from "./queries";
@@ -31,7 +31,9 @@ const COLUMNS: Column<Schemas["FiringView"]>[] = [
             {run_id}
           </Link>
         ) : (
-          <div className={event ? "muted" : undefined}>{reason}</div>
+          <div className={event ? "muted" : undefined}>
+            <Message text={reason} />
+          </div>
         )}
       </>
     ),

@@ -23,6 +23,7 @@ function Report({ explanation }: { explanation: Schemas["Explanation"] }) {
   const totalMs = links.reduce((total, link) => total + link.took_ms, 0);
   return (
     <div className="run-content stack scroll" tabIndex={0}>
+      <h2 className="sr-only">Explanation</h2>
       {steps.length > 0 && (
         <Section title="What happened">
           <ul className="run-list">

@@ -85,7 +85,7 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
           </Link>
         </span>
       )}
-      <span className="wide-only">{describeCounts(run.counts)}</span>
+      <span className={run.tolerated ? undefined : "wide-only"}>{describeCounts(run.counts)}</span>
     </div>
   );
 }

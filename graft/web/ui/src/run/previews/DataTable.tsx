@@ -12,7 +12,7 @@ export function DataTable({ label, preview }: { label: string; preview: Schemas[
           <tr>
             {columns.map(({ name, type, is_index }, column) => (
               <th key={column} scope="col" className={classes[column]}>
-                <div title={name}>{name}</div>
+                <div title={name}>{name || <span className="sr-only">Unnamed</span>}</div>
                 <div className="muted" title={type}>
                   {is_index ? `${type} index` : type}
                 </div>

@@ -1,7 +1,8 @@
 import { useQuery } from "@tanstack/react-query";
-import { Download } from "lucide-react";
+import { Download, Maximize2 } from "lucide-react";
+import { useState } from "react";
 import { api, type Schemas, unwrap } from "../../api/client";
-import { Async, Json, Message, Notice } from "../../components";
+import { Async, Button, Dialog, Json, Message, Notice } from "../../components";
 import { formatBytes, formatCount, plural } from "../../lib/format";
 import { useRunLocation } from "../location";
 import { forRun, resourceUrl } from "../resources";
@@ -20,6 +21,7 @@ interface Source {
 function Preview({ table, path = "", at }: Source & { table: Schemas["ResultTable"] }) {
   const { runId } = useRunLocation();
   const { pointer } = table;
+  const [isExpanded, setExpanded] = useState(false);
   const query = useQuery({
     queryKey: ["table", runId, path, at, pointer],
     queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/tables/preview", forRun(runId, { path, pointer }))),
@@ -30,6 +32,13 @@ function Preview({ table, path = "", at }: Source & { table: Schemas["ResultTabl
       {(preview) => (
         <>
           <DataTable label={`Rows of ${tableName(table)}`} preview={preview} />
+          {isExpanded && (
+            <Dialog title={tableName(table)} onClose={() => setExpanded(false)}>
+              <div className="preview-expanded">
+                <DataTable label={`Rows of ${tableName(table)}`} preview={preview} />
+              </div>
+            </Dialog>
+          )}
           <div className="row wrap">
             <span className="grow muted small">
               {preview.columns.length > 0 &&
@@ -37,6 +46,9 @@ function Preview({ table, path = "", at }: Source & { table: Schemas["ResultTabl
                   plural(preview.rows.length, "row") +
                   moreColumns(preview.omitted_columns)}
             </span>
+            {preview.columns.length > 0 && (
+              <Button small variant="ghost" icon={Maximize2} aria-label="Expand" onClick={() => setExpanded(true)} />
+            )}
             {preview.formats.map((format) => (
               <a
                 key={format}
