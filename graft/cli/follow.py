@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager, aclosing, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import IO, TYPE_CHECKING, Any, Protocol, cast
 
 import trio
 
@@ -18,6 +18,7 @@ from graft.app.interrupts import Interrupts
 from graft.cli.options.verbosity import ALL, Verbosity
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line
+from graft.cli.render.nonblocking import NonblockingTerminal
 from graft.cli.render.plain import PlainLines
 from graft.cli.render.step_output import GroupedStepOutput, OutputQueue, StepOutput, is_writable, print_group
 from graft.cli.render.styles import Span
@@ -158,9 +159,14 @@ class LiveScreen:
         self._board, self._verbose = board, verbosity.verbose
         self._above: list[list[Span]] = []
         self._events = PlainLines(board, run_id, origin_ms, self._above.append, verbose=True)
-        self.tree = LiveTree(
-            board, run_id, sys.stderr, color=Paint.of(sys.stderr).on, unicode=supports_unicode(sys.stderr)
-        )
+        self._terminal = NonblockingTerminal(sys.stderr)
+        color, unicode = Paint.of(sys.stderr).on, supports_unicode(sys.stderr)
+        self.tree = LiveTree(board, run_id, cast("IO[str]", self._terminal), color=color, unicode=unicode)
+
+    @contextmanager
+    def show(self) -> Iterator[None]:
+        with self._terminal, self.tree:
+            yield
 
     def event(self, event: EventView, line: Line) -> None:
         if self._verbose:
@@ -172,11 +178,14 @@ class LiveScreen:
         self._above += [format_log_line(self._board, line) for line in lines]
 
     def draw(self) -> None:
-        while self._above and is_writable(sys.stderr):  # Ctrl-S may have suspended the terminal
+        while self._above and self._is_ready():
             self.tree.print_above(self._above[:LOG_BATCH_SIZE])
             del self._above[:LOG_BATCH_SIZE]
-        if is_writable(sys.stderr):
+        if self._is_ready():
             self.tree.draw()
+
+    def _is_ready(self) -> bool:
+        return is_writable(sys.stderr) and self._terminal.drain()
 
     def notify(self, spans: list[Span]) -> None:
         self.tree.footer = spans
@@ -186,6 +195,7 @@ class LiveScreen:
         if self._above:
             self.tree.print_above(self._above)
             self._above.clear()
+        self._terminal.drain(None)
 
 
 def format_log_line(board: Board, line: LogLine) -> list[Span]:
@@ -206,7 +216,7 @@ def choose_screen(
 
     if is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb" and not verbosity.quiet:
         live = LiveScreen(board, run_id, origin_ms, verbosity)
-        return live, live.tree
+        return live, live.show()
     return PlainScreen(board, run_id, origin_ms, verbosity), nullcontext()
 
 

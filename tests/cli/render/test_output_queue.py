@@ -6,11 +6,13 @@ import os
 import pty
 import subprocess
 import sys
+import termios
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from graft.cli.render.nonblocking import NonblockingTerminal
 from graft.cli.render.step_output import OutputQueue
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
@@ -72,6 +74,17 @@ def test_run_continues_while_terminal_is_stopped(tmp_path: Path) -> None:
         finally:
             child.kill()
             os.close(terminal)
+
+
+def test_a_write_to_a_stopped_terminal_is_kept_for_later() -> None:
+    terminal, end = pty.openpty()
+    with os.fdopen(terminal, "rb", 0) as reader, os.fdopen(end, "w") as stream, NonblockingTerminal(stream) as output:
+        termios.tcflow(end, termios.TCOOFF)
+        output.write("kept")
+        assert not output.drain(0)
+        termios.tcflow(end, termios.TCOON)
+        assert output.drain()
+        assert reader.read(4) == b"kept"
 
 
 def test_partial_flushes_preserve_line_order() -> None:
