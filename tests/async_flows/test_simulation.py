@@ -104,7 +104,7 @@ def test_a_correct_flow_passes_under_every_hash_seed(monkeypatch, capsys):
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("tier", "seeds"), [("core", 16), ("full", 3)])
 @pytest.mark.parametrize("name", ["subscription", "inbox", "polls", "dag_with_an_async_flow"])
 def test_endless_and_waiting_flows_raise_no_alarm(name, tier, seeds):
@@ -127,7 +127,7 @@ def test_real_tasks_return_and_raise_their_own_values():
     assert {"result": 51} in outputs
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_recorded_run_supplies_mocks(project):
     def graft(*arguments):
         command = [sys.executable, "-m", "graft", *arguments]

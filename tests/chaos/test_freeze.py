@@ -29,7 +29,7 @@ check = {{ run = 'grep -qxF "$GRAFT_IDEMPOTENCY_KEY" ledger' }}
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("ending", ["thaw", "restart"])
 async def test_a_frozen_member_causes_no_second_payment(tmp_path, ending):
     started, ledger = tmp_path / "started", tmp_path / "ledger"

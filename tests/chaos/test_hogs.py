@@ -54,7 +54,7 @@ async def spins_in_its_loop(flag):
 STEPS = ("sleeps", "spins", "holds_the_lock", "blocks_its_loop", "spins_in_its_loop")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_blocking_steps_do_not_disturb_elections_or_leases(tmp_path: Path) -> None:
     field, flag = Field(tmp_path, "abc"), tmp_path / "flag"
     (tmp_path / "hogs.py").write_text(MODULE)

@@ -84,7 +84,7 @@ async def check_lag_is_reported(fleet, client):
         await until(has_metrics, SECONDS)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_planned_failover_under_load_loses_and_repeats_nothing(tmp_path):
     orders, stop = Orders(tmp_path), trio.Event()
     settings = {"lease": "30s", "election_timeout": "3s", "observability.http_listen": "127.0.0.1:0"}

@@ -9,6 +9,7 @@ pytestmark = pytest.mark.slow
 TIMEOUTS = {"election_timeout": "1s", "heartbeat": "200ms", "rpc_timeout": "500ms", "lease": "5s"}  # the defaults
 
 
+@pytest.mark.release
 async def test_cluster_survives_the_loss_that_it_reports(tmp_path):
     async def wait_for(leaders, *verdicts):
         async def matches():

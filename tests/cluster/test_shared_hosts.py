@@ -74,7 +74,7 @@ async def output(client, run_id):
     return view.outputs["result"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_concurrent_runs_match_lone_runs_across_a_redeploy_and_a_leader_kill(cluster, tmp_path):
     gate, no_gate = tmp_path / "gate", tmp_path / "no-gate"
     gate.mkdir()

@@ -187,7 +187,7 @@ def test_a_chain_of_200_steps(tmp_path: Path) -> None:
     torment(tmp_path, chain(200), 200, 0.9)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_map_of_1000_items(tmp_path: Path) -> None:
     torment(tmp_path, wide(1000), [i * i for i in range(1000)], 0.9)
 

@@ -104,6 +104,7 @@ async def start_runs(cluster: Cluster, node: Node) -> list[str]:
     return ids
 
 
+@pytest.mark.release
 async def test_decision_backlog_does_not_depose_new_leader(
     tmp_path: Path, lazy: set[Decisions], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,6 +130,7 @@ async def test_decision_backlog_does_not_depose_new_leader(
             assert successor.member.host.leads
 
 
+@pytest.mark.release
 async def test_only_rejected_decisions_are_reevaluated(
     tmp_path: Path, lazy: set[Decisions], monkeypatch: pytest.MonkeyPatch
 ) -> None:

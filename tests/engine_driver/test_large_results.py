@@ -54,6 +54,7 @@ def base(tmp_path: Path, size: int) -> Path:
 
 
 @pytest.mark.parametrize("kind", ["def", "async def"])
+@pytest.mark.release
 async def test_unrecorded_results_are_bounded(
     base: Path, size: int, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:

@@ -43,6 +43,7 @@ def check_outputs(text):
 
 
 @sizes("jobs", 1, 2)  # each of joblib's processes imports scikit-learn
+@pytest.mark.release
 def test_selection_survives_a_crash_and_validates_only_new_candidates(installed, tmp_path, calls, jobs):
     flow = tmp_path / "models/models.py"
     flow.write_text(flow.read_text().replace("n_jobs=2", f"n_jobs={jobs}"))

@@ -108,6 +108,7 @@ def chat(tmp_path):
         yield Chat(tmp_path / "chat", model, stack)
 
 
+@pytest.mark.release
 def test_the_chat_survives_a_kill_during_an_approval_and_during_a_reply(chat):
     chat.start()
     until_sync(lambda: chat.state().get("question") == "Refund A17?", TIMEOUT_SECONDS)

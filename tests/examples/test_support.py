@@ -17,6 +17,7 @@ from tests.examples.helpers import TIMEOUT_SECONDS
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 def test_agent_survives_a_crash_and_refunds_once_after_approval(installed, tmp_path):
     source = Path(__file__).parents[2] / "examples/support"
     shutil.copytree(source, tmp_path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("out"))

@@ -194,6 +194,7 @@ def test_ephemeral_run_stops_its_job_on_exit(project):
     assert not engine_jobs(project)
 
 
+@pytest.mark.release
 def test_every_attempt_item_undo_and_generation_gets_its_own_job(project):
     project.write("""
         [nodes.work]

@@ -36,6 +36,7 @@ def own_environment(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.name)
+@pytest.mark.release
 def test_example_has_no_warning(example, tmp_path):
     shutil.copytree(example, tmp_path / "example", ignore=shutil.ignore_patterns("out", ".*"))
     flows = [flow for path in sorted(tmp_path.rglob("*.*")) for flow in flows_in(path)]
@@ -44,6 +45,7 @@ def test_example_has_no_warning(example, tmp_path):
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.release
 def test_flows_of_a_page_have_only_the_warnings_that_it_shows(page, tmp_path):
     text, flows, warnings = page.read_text(), [], []
     for indent, language, name, source in [*BLOCK.findall(text), ("", "sh", "", "")]:

@@ -165,6 +165,7 @@ async def test_only_new_work_is_rejected_near_the_quota(base: Path) -> None:
         await cluster.start(FILL, leader, x="z")
 
 
+@pytest.mark.release
 async def test_fullest_member_limits_admission(base: Path) -> None:
     """A follower with a smaller quota blocks new runs, but still accepts committed entries."""
     async with small_cluster(base, {"a": 1 << 30, "b": 1 << 30, "c": 1 << 20}) as cluster:

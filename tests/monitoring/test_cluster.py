@@ -107,7 +107,7 @@ async def check_series_exist(query):
                 assert set(re.findall(r"\$labels\.(\w+)", rule)) <= series.keys(), rule
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_failover_failed_flow_and_lost_quorum(tmp_path, cluster, collector, query):
     def firing(alert):
         return query(f'ALERTS{{alertname="{alert}",alertstate="firing"}}')

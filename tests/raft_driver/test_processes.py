@@ -91,7 +91,7 @@ async def elect(member: Process, cluster: Processes) -> Process:
     return await cluster.leader()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_kill_while_a_snapshot_is_installed(tmp_path: Path) -> None:
     """Kill before, during and after each kind of write, and at random times."""
     config = evolve(CONFIG, election_timeout_seconds=3600.0, hold_silence_seconds=0.0)  # each start needs a snapshot

@@ -160,6 +160,7 @@ def test_in_one_local_directory(tmp_path, run_ids, alone):
     assert (run_locally(tmp_path, run_ids), pages(tmp_path)) == alone
 
 
+@pytest.mark.release
 async def test_on_three_members_whose_leader_is_killed(tmp_path, run_ids, alone):
     project = make_project(tmp_path)
     plan, outputs = compile_file(project / "flow.toml").plan, {}

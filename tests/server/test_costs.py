@@ -32,7 +32,7 @@ class PricedField(Field):
         return super().settings(name, founders, **more, **{f"resources.{key}": resources[key] for key in resources})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_runs_report_their_placement_and_cost(tmp_path):
     field, plan = PricedField(tmp_path, "abc"), compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
     settings = {"observability.http_listen": "127.0.0.1:0", "engine.lease": "30s", "engine.election_timeout": "3s"}

@@ -136,6 +136,7 @@ async def test_once_steps_are_uncertain_if_entries_may_be_lost(
 
 
 @pytest.mark.parametrize("step", ["save", "recover_quorum", "change_members"])
+@pytest.mark.release
 async def test_interrupted_recovery_cannot_cause_split_brain(
     field: Field, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

@@ -60,7 +60,7 @@ async def assert_fenced(fleet, id):
     assert f"{id} is fenced" in fleet.tail(id, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_forced_failover_under_load_repeats_no_effect(tmp_path):
     code, ids = tmp_path / "code", ["r0", "r1", "r2", "r3", "r4"]
     code.mkdir()

@@ -104,6 +104,7 @@ scaled = { needs = ["gate"], for_each = "${ split.out }", python = "arrays:scale
 
 
 @pytest.mark.parametrize("settings", ["s3"], indirect=True)
+@pytest.mark.release
 async def test_payloads_travel_from_a_param_to_an_output_despite_member_loss(tmp_path, settings):
     base, array = tmp_path / "flow", np.arange(400_000)
     base.mkdir()

@@ -37,6 +37,7 @@ async def wait_archived(process, directory):
 
 
 @pytest.mark.parametrize("is_shared", [False, pytest.param(True, marks=pytest.mark.release)])
+@pytest.mark.release
 async def test_logs_survive_their_member_and_a_restore_but_not_their_run(tmp_path, is_shared):
     field, settings = Field(tmp_path, "abc"), {"storage.files": str(tmp_path / "shared")} if is_shared else {}
     async with field.together("abc", **settings) as members, field.client() as client:

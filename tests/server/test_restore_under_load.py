@@ -51,7 +51,7 @@ async def follow_the_guide(client, effects, old_runs, decided):
     return not any(run.ended_at is None for run in await client.list() if run.run_id in old_runs)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_current", [False, pytest.param(True, marks=pytest.mark.release)])
 async def test_no_effect_repeats_unless_the_backup_is_assumed_to_be_current(tmp_path, is_current):
     field, code, decided = Field(tmp_path, "abc"), tmp_path / "code", set()

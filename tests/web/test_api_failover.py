@@ -15,7 +15,7 @@ def cluster(tmp_path):
         yield cluster
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_idempotency_keys_and_backfills_survive_the_leader(cluster):
     async def backfill(member):
         async with cluster.api(member) as api:

@@ -110,6 +110,7 @@ RESULTS = {
 @pytest.mark.parametrize(
     ("body", "expected"), release_except(RESULTS.values(), in_ci={0, 1, 5, 7, 12, 15}), ids=RESULTS
 )
+@pytest.mark.release
 def test_a_flow_and_its_export_compute_as_python_does(graft, flow_of, write, body, expected):
     target = flow_of(body, "limit: Decimal = Decimal(10), day: date = date(2026, 2, 28)")
     assert result_of(graft("run", target, "-q")) == expected

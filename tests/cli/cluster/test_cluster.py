@@ -69,6 +69,7 @@ def records(result: CommandResult) -> list[Any]:
     return [json.loads(line) for line in result.out.splitlines()]
 
 
+@pytest.mark.release
 async def test_follow_survives_member_shutdown_and_crash(tmp_path: Path, flow: str) -> None:
     """Each command connects to the member that shuts down gracefully, then to the one that is killed."""
     gate = tmp_path / "gate"

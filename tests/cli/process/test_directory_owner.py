@@ -387,6 +387,7 @@ async def test_daemon_killed_during_startup_is_respawned(
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(30, marks=pytest.mark.release)])
+@pytest.mark.release
 def test_concurrent_detached_runs_all_succeed(graft: Graft, tmp_path: Path, count: int) -> None:
     (tmp_path / "go").touch()
     marker = f"GRAFT_TEST={os.getpid()}-detached-at-once"

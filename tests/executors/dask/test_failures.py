@@ -44,6 +44,7 @@ async def start(harness, executor, name, **changes):
     return job, int(harness.read(name))
 
 
+@pytest.mark.release
 async def test_the_jobs_of_a_lost_worker_die_and_are_not_rerun(cluster, harness):
     cluster.start_scheduler()
     worker = cluster.start_worker(threads=1)

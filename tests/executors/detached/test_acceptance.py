@@ -132,6 +132,7 @@ class TestWithOtherFeatures(WithProject):
             assert json.loads(project.finish(run)) == {"answer": 42}
         assert project.calls() == ["work", "work"]
 
+    @pytest.mark.release
     async def test_another_member_reattaches_after_a_failover(self, project, tmp_path, monkeypatch):
         for path in project.variables["PYTHONPATH"].split(":"):
             monkeypatch.syspath_prepend(path)

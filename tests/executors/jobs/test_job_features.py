@@ -87,6 +87,7 @@ def write_flow(project):
 
 
 class TestInCopies(WithProject):
+    @pytest.mark.release
     def test_files_state_added_nodes_checks_and_the_cache_on_s3(self, project):
         write_flow(project)
         with s3_bucket("job-features") as url:

@@ -95,6 +95,7 @@ async def outputs(client, run_id):
     return view.outputs
 
 
+@pytest.mark.release
 async def test_files_and_large_values_cross_members_and_are_cached_per_team(cluster, tmp_path):
     flow = """
     outputs = { file = "${ read.out }", large = "${ count.out }" }
