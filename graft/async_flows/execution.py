@@ -231,6 +231,7 @@ class Execution(steps.StepLoop):
         if entry.kind == "stop":
             return self._stop
         if entry.kind == "start":
+            self.history_version = entry.ordinal
             tables = self._services.load(entry.value)
             params = self._services.bind_params()
             for table in tables:

@@ -136,6 +136,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     """The event loop of one flow. Its owner provides the time, the timers and the handling of errors.
 
     Attributes:
+        history_version: See `graft.plan.calls.HISTORY_VERSION`. It is set before any user code runs.
         now: Seconds since the history started.
         tasks: The unfinished tasks, by number.
         unobserved: The tasks that failed, and that nothing has observed so far.
@@ -143,6 +144,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     """
 
     def __init__(self, seed: int) -> None:
+        self.history_version = 0
         self.now, self.cancellations, self.is_draining = 0.0, 0, False
         self.tasks: dict[int, Task] = {}
         self.unobserved: list[Task] = []

@@ -56,7 +56,7 @@ from graft.engine.records import (
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.plan.actions import WaitAction
-from graft.plan.calls import Activation, NewCall, decode_activation, is_irrevocable
+from graft.plan.calls import HISTORY_VERSION, Activation, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
     AWAITING,
     CANCELLED_BY_FLOW,
@@ -101,6 +101,11 @@ def start_epoch(s: State, scope: Scope, journal: Journal, entries: Iterable[Entr
         append(s, scope, entry)
 
 
+def start_entry(s: State) -> Entry:
+    """Return the first entry of a new history, with the latest version that every member can replay."""
+    return Entry("start", HISTORY_VERSION if s.meta.rules >= 10 else 0, s.meta.clock)
+
+
 def begin(s: State, scope: Scope) -> None:
     """Start the history of a new scope. Calls that an earlier generation left in it count as removed."""
     s.edit(scope)
@@ -109,7 +114,7 @@ def begin(s: State, scope: Scope) -> None:
         scope.history, journal = History(first=first, end=first, swept=first), Journal(first)
     else:
         journal = s.journal_of(scope).copy(())
-    start_epoch(s, scope, journal, [Entry("start", 0, s.meta.clock)], seen=0, is_rewound=False, has_overrides=False)
+    start_epoch(s, scope, journal, [start_entry(s)], seen=0, is_rewound=False, has_overrides=False)
 
 
 # Activations
@@ -347,7 +352,7 @@ def restart(s: State, scope: Scope) -> None:
     s.move_scope(scope, "restart")
     scope.outcome, scope.remaining, scope.open = "", 1, 1
     changes = {"first": history.end, "restarts": history.restarts + 1, "seen": 0, "seed": 0, "has_overrides": True}
-    start_epoch(s, scope, Journal(history.end), [Entry("start", 0, s.meta.clock)], has_removed=False, **changes)
+    start_epoch(s, scope, Journal(history.end), [start_entry(s)], has_removed=False, **changes)
     s.move(function, "restart")
     function.attempt = function.ended_wall = 0
     s.children[scope.run, scope.no][function.ordinal] = None

@@ -22,13 +22,13 @@ from graft.plan import DeclaredPool, ErrorRecord, codec
 
 VERSION: Final = 1  # of the encoding
 
-CLUSTER_VERSION: Final = 12
+CLUSTER_VERSION: Final = 13
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 """The cluster version that introduced each outcome. Older releases treat it as a failure."""
 
-RULES: Final = 9
+RULES: Final = 10
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 2: The time between generations counts as a pause.
@@ -47,10 +47,11 @@ must be confirmed stopped. A request confirmed with 303 had its effect and is no
 9: A preempted job restarts unless the flow handles that. An unstarted job had no effect. Schedules inherit pauses.
 An idempotency key is added once among the descendants of a step. A flow that a forced failover paused stays paused.
 Runs count their tolerated failures. A trigger forgets the firings with the most frequent outcome first.
+10: A new history of an async flow has version 1.
 """
 
 FAIR_RULES: Final = 3
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: RULES}  # by cluster version
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: RULES}  # by cluster version
 
 
 def rules_for(version: int) -> int:

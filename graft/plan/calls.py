@@ -24,6 +24,13 @@ from graft.plan.actions import PythonAction
 from graft.plan.records import Block, ErrorRecord, Node
 
 ASYNC_FLOWS_SINCE: Final = 12  # the cluster version
+HISTORY_VERSION: Final = 1
+"""The latest version of the rules by which a function runs. A history keeps the version that it started with.
+
+A change to the order of callbacks, or to the values and exceptions that a flow sees, needs a new version. Otherwise a
+waiting run could take another branch when it is replayed.
+"""
+
 FUNCTION_NAME: Final = "flow"  # of the function's node
 ARGUMENTS: Final = "$arguments"  # the variable with the arguments of a call
 JOURNAL: Final = "$journal"  # the variable with the `JournalPage` of an activation
@@ -152,7 +159,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     """An entry of the journal, with the data that it refers to."""
 
     kind: EntryKind
-    ordinal: int = 0
+    ordinal: int = 0  # of a call; for `start`, the `HISTORY_VERSION`
     number: int = 0  # the time of an event (Unix ms), or the position of a cancellation
     call: Call | None = None
     path: str = ""  # of a call's step

@@ -9,7 +9,6 @@ from __future__ import annotations
 from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
-from graft.engine.journal import Entry
 from graft.engine.operations import answers, interaction
 from graft.engine.operations.pause import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
@@ -209,7 +208,7 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
                 child.undone = True
         else:
             step.neutral &= ordinal in cancelled
-    entries = plan.entries or [Entry("start", 0, s.meta.clock)]
+    entries = plan.entries or [calls.start_entry(s)]
     seen = min(history.seen, plan.seen)
     calls.start_epoch(s, scope, journal.copy(()), entries, seen=seen, is_rewound=True, has_removed=True)
     for ordinal, step in sorted(children.items()):
