@@ -33,6 +33,7 @@ from attrs import Factory, define
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
+from graft.platform.files import rename_directory
 from graft.security.keys.file_keys import file_key
 from graft.service.queries.history import BUNDLES, FILES
 from graft.statuses import FINAL
@@ -232,7 +233,7 @@ class RunDirectories(MemberObserver):
         if os.access(path, os.F_OK):
             trash = os.path.join(os.path.dirname(path), f".removed-{os.urandom(8).hex()}")
             with suppress(OSError):
-                os.rename(path, trash)
+                rename_directory(path, trash)
                 self._nursery.start_soon(_remove_later, trash)
 
 
@@ -246,6 +247,8 @@ def _remove_tree(path: str) -> None:
         os.unlink(path)  # an archive
     shutil.rmtree(path, ignore_errors=True)
     if os.geteuid() != 0 and not os.path.islink(path):  # steps may have made directories read-only
+        with suppress(OSError):
+            os.chmod(path, 0o700)
         for parent, names, _ in os.walk(path):
             for directory in (os.path.join(parent, name) for name in names):
                 if not os.path.islink(directory):

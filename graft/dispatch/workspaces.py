@@ -30,6 +30,7 @@ from graft.interfaces import BlobStore
 from graft.namespaces import namespace_of
 from graft.plan import ErrorRecord
 from graft.plan.artifacts import WORKSPACES_SINCE
+from graft.platform.files import rename_directory
 from graft.platform.processes import boot_id
 from graft.service.queries.history import FILES
 from graft.storage.failures import translate
@@ -176,7 +177,7 @@ def unpack(
             _write(blobs, file, staging / file.path)
         _finish_tree(staging, os.stat(owner), 0o555 if is_read_only else 0o777)
         shutil.rmtree(target, ignore_errors=True)
-        staging.rename(target)
+        rename_directory(staging, target)
     except OSError as error:
         raise translate(error, target.parent) from error
     finally:

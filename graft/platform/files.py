@@ -82,3 +82,17 @@ def sync_directory(directory: Path) -> None:
             sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def rename_directory(source: str | Path, target: str | Path) -> None:
+    """Rename a directory that may be read-only. macOS requires write permission on it, even within one parent."""
+    try:
+        os.rename(source, target)
+    except PermissionError:
+        status = os.lstat(source)
+        if not stat.S_ISDIR(status.st_mode) or status.st_mode & stat.S_IWUSR:
+            raise
+        mode = stat.S_IMODE(status.st_mode)
+        os.chmod(source, mode | stat.S_IWUSR)
+        os.rename(source, target)
+        os.chmod(target, mode)

@@ -21,7 +21,7 @@ from typing import BinaryIO, NoReturn
 import msgspec
 
 from graft.platform.disks import sync_file
-from graft.platform.files import sync_directory
+from graft.platform.files import rename_directory, sync_directory
 from graft.security.keys.file_keys import file_cipher
 from graft.security.keys.streams import as_file, decrypt_stream, encrypt_stream
 from graft.storage.blobs import BLOB_CHUNK_BYTES
@@ -117,7 +117,7 @@ def extract_archive(root: str, archive: str, key: bytes, scratch: str) -> None:
                 if entry.path != b".":
                     _create(staging, entry, file)
         _restore_tree(staging, entries, root, scratch)
-        staging.rename(root)
+        rename_directory(staging, root)
     finally:
         shutil.rmtree(staging, ignore_errors=True)
 
