@@ -139,6 +139,11 @@ class UrlCheck(Firing):
     headers: dict[str, str] = Factory(dict)
 
 
+@frozen
+class Acknowledgement(Firing):
+    """The outcome of a Slack command or interaction. Slack would act on a response body, so it must be empty."""
+
+
 class Unauthenticated(Denied):
     """A delivery was rejected before it proved that it knows the secret.
 
@@ -177,6 +182,9 @@ async def deliver(host: Host, log: DeliveryLog, delivery: Delivery) -> Firing:
             raise UsageError(f"no run was started: {firing.reason}")
         if firing.outcome in (DUPLICATE, VERIFIED):
             log.add(trigger, firing, event.id if firing.outcome == DUPLICATE else "")
+        is_slack_event = _field(event.data.get("body"), "event_id") is not None
+        if trigger.declared.source == "slack" and not is_slack_event and firing.outcome != VERIFIED:
+            return Acknowledgement(firing.outcome, firing.run_id, firing.reason)
         return firing
 
 

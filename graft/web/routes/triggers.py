@@ -12,7 +12,7 @@ from graft.observability.audit import RepeatFilter
 from graft.service.audit.trail import AuditTrail
 from graft.service.audit.webhooks import audit_trigger, webhook_record
 from graft.service.triggers.firing import Firing
-from graft.service.triggers.webhooks import Delivery, Unauthenticated, UrlCheck
+from graft.service.triggers.webhooks import Acknowledgement, Delivery, Unauthenticated, UrlCheck
 from graft.web.backend import ANONYMOUS
 from graft.web.problems import HttpError, not_found
 from graft.web.responses import json_response
@@ -38,6 +38,8 @@ async def deliver_webhook(call: Call, name: str, trigger: str, body: bytes) -> R
         except Unauthenticated as error:
             _log_rejection(call, delivery, error)
             raise _for_sender(error) from None
+    if isinstance(firing, Acknowledgement):
+        return Response()
     if not isinstance(firing, UrlCheck):
         return json_response(firing)
     response = json_response(firing.body)

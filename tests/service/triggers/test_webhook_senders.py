@@ -153,14 +153,17 @@ async def test_standard_url_check_is_answered_once_verified(triggers):
     assert await triggers.run_ids() == []
 
 
-async def test_slack_commands_and_interactions(triggers):
+async def test_slack_commands_and_interactions_get_an_empty_response(triggers):
     await deploy(triggers, "slack")
     form = {"content-type": "application/x-www-form-urlencoded"}
     first, second = (urlencode({"command": "/ship", "text": "é 1", "trigger_id": id}) for id in "12")
     click = urlencode({"payload": json.dumps({"type": "block_actions", "text": "click"})})
-    outcomes = [await outcome(triggers, body, sign("slack", body) | form) for body in (first, first, second, click)]
-    assert outcomes == ["started", "duplicate", "started", "started"]
-    assert await triggers.texts() == ["é 1", "é 1", "click"]
+    modal = urlencode({"payload": json.dumps({"type": "view_submission", "text": "modal"})})
+    for body in (first, first, second, click, modal):
+        response = await post(triggers, body, sign("slack", body) | form)
+        assert (response.status_code, response.content) == (200, b"")
+    assert await triggers.texts() == ["é 1", "é 1", "click", "modal"]
+    assert [delivery.outcome for delivery in (await triggers.status()).deliveries] == ["duplicate"]
 
 
 async def test_plain_hmac_names_the_scheme_that_the_sender_needs(triggers):
