@@ -197,6 +197,12 @@ def _parts(error: BaseException) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
     return "", args, fields
 
 
+def step_exception(stored: Any, record: ErrorRecord | None, decoder: Decoder) -> BaseException:
+    """Return what a failed step raises in its flow, given its value and its error. Raises CodecError."""
+    assert record is not None
+    return (stored and rebuild_exception(stored, decoder)) or from_record(record)
+
+
 def rebuild_exception(stored: Any, decoder: Decoder) -> Exception | None:
     """Return the exception for a stored form, or None if a flow must not raise it. Raises CodecError."""
     error = _rebuild(msgspec.convert(stored, _Stored), decoder)

@@ -30,7 +30,7 @@ import msgspec
 
 import graft.flow_runtime as flow_runtime
 from graft.async_flows import scopes, steps
-from graft.async_flows.exceptions import FlowError, StepFailed, from_record, position_of, rebuild_exception, with_origin
+from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import Task
 from graft.async_flows.outbox import Outbox
@@ -262,7 +262,7 @@ class Execution(steps.StepLoop):
             raise self._diverged(f"it cancelled {call.describe()}", "it does not cancel that")
         elif entry.error is None or entry.status in ("cancelled", "skipped"):
             error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
-        raised = error or (entry.value and rebuild_exception(entry.value, decoder)) or from_record(entry.error)  # type: ignore[arg-type]
+        raised = error or step_exception(self._services.load(entry.value), entry.error, decoder)
         return CallOutcome(entry.ordinal, error=with_origin(raised, self._position + 1, entry.error))
 
     def _start(self, params: dict[str, Any]) -> None:

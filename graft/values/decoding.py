@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any, BinaryIO
 
 from graft.errors import GraftError
+from graft.plan.calls import HISTORY_VERSION
 from graft.plan.tags import Body, describe, is_hint, json_form, tag_body, view
 from graft.values.classes import Importer, find_class, load_module, qualified_name
 from graft.values.payloads import PayloadStore
@@ -32,6 +33,7 @@ class Decoder:
         self._store, self._pickle, self._importer = store, pickle, importer
         self._classes: dict[str, type] = {}
         self._store_error: Exception | None = None
+        self.history_version = HISTORY_VERSION  # older for the function of an async flow with an older history
         self.task_classes: Callable[[str], Iterable[type]] = lambda _: ()  # loads a by-value task; workers only
 
     def prefer(self, classes: Iterable[type]) -> None:

@@ -17,6 +17,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
+from graft.plan.calls import HISTORY_VERSION
 from graft.plan.python_types import ITERATED, ValuePath, field_values, is_array
 from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
 from graft.values.classes import class_name, class_reference, sent_with
@@ -128,6 +129,7 @@ class Encoder:
         self._store, self._pickle, self._secrets = store, pickle, secrets
         self._codecs: dict[type, Any] = {}
         self._arrays: dict[int, tuple[Any, Any]] = {}  # each tag and its array, by the `id` of the tag's body
+        self.history_version = HISTORY_VERSION  # older for the arguments in an older history, which are hashed
         self.is_exact = False  # whether the last value was stored exactly
 
     def encode(self, value: Any) -> Any:

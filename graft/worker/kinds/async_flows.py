@@ -44,7 +44,7 @@ from graft.worker.python.closures import closure_function
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
 from graft.worker.python.library_hooks import hook_libraries
-from graft.worker.python.typed_values import encode_exact, exact_value, make_decoder, make_encoder
+from graft.worker.python.typed_values import encode_argument, encode_exact, make_decoder
 from graft.worker.results import StoredValue, encode_result
 from graft.worker.spilled_inputs import InputLoader
 
@@ -164,7 +164,7 @@ class FlowHost:
         return self._attempt.redact_result(data) != data
 
     def encode(self, value: Any, allows_pickle: bool) -> Any:
-        return exact_value(value, partial(make_encoder, self._attempt, pickle=allows_pickle))
+        return encode_argument(self._attempt, value, self.execution.history_version, self.warn, pickle=allows_pickle)
 
     def pack(self, table: dict[str, Any]) -> bytes:
         attempt = self._attempt
@@ -189,6 +189,7 @@ class FlowHost:
     def decoder(self, allows_pickle: bool) -> Decoder:
         if allows_pickle not in self._decoders:
             self._decoders[allows_pickle] = make_decoder(self._attempt, pickle=allows_pickle)
+            self._decoders[allows_pickle].history_version = self.execution.history_version
         return self._decoders[allows_pickle]
 
     def template(self, spec: Any) -> bytes:

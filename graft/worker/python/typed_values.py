@@ -153,6 +153,17 @@ def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
         raise CodecError("contains itself or is nested too deeply") from None
 
 
+def encode_argument(
+    attempt: RunningAttempt, value: Any, history_version: int, warn: Callable[[str], None], *, pickle: bool
+) -> Any:
+    """Return the stored form of an argument that an async flow passes to a step. Raises CodecError."""
+    if type(value) in JSON_SCALARS:
+        return value
+    encoder = make_encoder(attempt, pickle=pickle)
+    encoder.history_version = history_version
+    return exact_value(value, lambda: encoder)
+
+
 async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> Any:
     """Return a result for an async flow, or of one, as a `StoredValue` or as JSON. Raises StepFailure."""
     if type(value) is not float and is_json(value):
