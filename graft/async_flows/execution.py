@@ -36,6 +36,7 @@ from graft.async_flows.loop import Task
 from graft.async_flows.outbox import Outbox
 from graft.async_flows.source_lines import suspended_line
 from graft.async_flows.steps import CallOutcome, PendingCall, StepSpec, describe_call
+from graft.async_flows.unwinding import unwinding_position
 from graft.errors import GraftError
 from graft.plan.calls import (
     MAX_BATCH,
@@ -471,6 +472,7 @@ class Execution(steps.StepLoop):
             sleep_ms,
             call.timer is not None,
             summary[:MAX_SUMMARY].encode(errors="replace").decode(),
+            unwinds=unwinding_position(task),
         )
 
     def cancel_call(self, call: PendingCall) -> None:

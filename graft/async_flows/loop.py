@@ -23,6 +23,7 @@ from types import CoroutineType, FrameType
 from typing import Any, Final, NamedTuple, NoReturn
 
 from graft.async_flows.source_lines import calling_line
+from graft.async_flows.unwinding import unwinding_position
 
 _AbstractLoop: Any = asyncio.AbstractEventLoop  # its stubs declare every method abstract
 
@@ -75,6 +76,7 @@ class Task(asyncio.Task[Any]):
         interruption: Set until the cancellation is withdrawn. Meanwhile, further steps are cancelled too.
         frontier: The ordinals of the calls that its next call follows, for drawing the graph.
         is_observed: Something has awaited or cancelled it, or has read its result.
+        unwinds: `Call.unwinds` of the code that created it.
     """
 
     def __init__(self, coroutine: Any, loop: FlowLoop, line: str, **options: Any) -> None:
@@ -87,6 +89,7 @@ class Task(asyncio.Task[Any]):
         self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
         self.nursery: str = "" if self.parent is None else self.parent.nursery
         self.is_observed = False
+        self.unwinds: int = unwinding_position(self.parent)
         options["name"] = options.get("name") or f"Task-{self.number}"
         super().__init__(coroutine, loop=loop, **options)
         super().add_done_callback(loop.task_finished)

@@ -55,6 +55,9 @@ MAX_SENT_DEPTH: Final = 100  # the nesting of a published field, a reply or a ch
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 
+RAISED_BY_FLOW: Final = (1 << 62) - 1
+"""The position of an exception that no call has caused. It follows every event, since its time is unknown."""
+
 EntryKind = Literal["start", "finish", "stop", "call", "cancel"]
 EVENTS: Final = frozenset({"start", "finish", "stop"})
 """The kinds of entry that the function reacts to. The others record what it did: a call, or its cancellation."""
@@ -111,6 +114,9 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sleep_ms: Number = 0  # of a timer
     is_deadline: bool = False  # a timer of the event loop, whose cancellation needs no confirmation
     summary: Text = ""  # its arguments, for messages
+    # The position of the event that led to the exception which its branch was handling, or `RAISED_BY_FLOW`. It is 0
+    # if there was no exception, and None if the call was recorded before cluster version 13.
+    unwinds: Number | None = None
 
     @property
     def is_timeout(self) -> bool:
