@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol
 import msgspec
 
 import graft.flow_runtime as flow_runtime
-from graft.async_flows import scopes, steps
+from graft.async_flows import scopes, signals, steps
 from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import Task
@@ -249,6 +249,9 @@ class Execution(steps.StepLoop):
         decoder, error = self._services.decoder(self.allows_pickle), None
         if entry.request_id and not call.cancelled_at:
             return CallOutcome(entry.ordinal, _received_request(call, entry, decoder))
+        if entry.signal is not None and self.history_version and not call.cancelled_at:
+            warn = self._services.warn if self._position >= self._seen else None
+            return CallOutcome(entry.ordinal, signals.receive_signal(call, entry, decoder, warn))
         if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
             try:
                 value = call.spec.restore(self._services.load(entry.value), decoder)
@@ -417,7 +420,7 @@ class Execution(steps.StepLoop):
         if spec.duration is not None:
             call.stored["seconds"] = scopes.to_seconds(spec.duration)
         self.add_arguments(call, spec.arguments)
-        return steps.Step(self, call)
+        return signals.SignalWait(self, call) if spec.is_signal else steps.Step(self, call)
 
     def add_arguments(self, call: PendingCall, arguments: dict[str, Any]) -> None:
         for name, value in list(arguments.items()):

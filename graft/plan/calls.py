@@ -161,6 +161,13 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     replies: tuple[Reply, ...] = ()
 
 
+class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
+    """What a wait needs to continue after a signal of the wrong type (`graft.async_flows.signals`)."""
+
+    mismatch: str  # why the payload does not match the plan's type, if it does not
+    remaining_ms: int | None  # of the wait's timeout
+
+
 class PageEntry(msgspec.Struct, array_like=True):
     """An entry of the journal, with the data that it refers to."""
 
@@ -175,6 +182,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     reason: str = ""
     is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
     request_id: str = ""  # of the answer that a wait for a request has received
+    signal: ReceivedSignal | None = None  # set if a signal has ended the call
 
 
 class JournalPage(msgspec.Struct):

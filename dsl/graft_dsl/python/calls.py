@@ -66,6 +66,10 @@ class StepSpec:
         declared = getattr(self.target, "_keys", {}).get("pickle")
         return bool(self.options.get("pickle", declared and declared.value))
 
+    @property
+    def is_signal(self) -> bool:
+        return self.is_builtin and self.target.__name__ == "signal"
+
     def identity(self) -> str:
         """Return what has to be equal on replay, besides stored arguments. Policies such as `retry` may change."""
         if self.captured:

@@ -18,6 +18,7 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import astuple, replace
 
+from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
@@ -107,6 +108,10 @@ class JournalReader:
                 result.is_irrevocable = is_irrevocable(journal.template(entry.ordinal).plan.root.nodes[0])
                 if step.answer and (request := stored_request(self._view, scope.run, step.answer)):
                     result.request_id = request[1]
+                elif step.answer:
+                    result.signal = received_signal(
+                        journal.template(entry.ordinal).plan.root.nodes[0], step, result.value
+                    )
             elif step is not None:
                 result.error = step.error and self._values.paths.resolve_error(scope.run, step.error)
                 result.value = self._exception(step)

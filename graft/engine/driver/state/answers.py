@@ -9,10 +9,12 @@ from typing import Any, Final
 import msgspec
 
 from graft.api.validation import validate_values
+from graft.engine.records import Step
 from graft.errors import Denied, InvalidParams, UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX, is_async
+from graft.plan.calls import REQUEST_PREFIX, ReceivedSignal, is_async
+from graft.plan.tags import for_validation
 from graft.plan.types import problems, render_type
 
 MAX_QUESTION: Final = 4000  # characters
@@ -98,6 +100,21 @@ def check_data(node: Node, signal: str, value: Any) -> None:
         hint = f"{node.name} expects {render_type(node.returns)}"
         noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
         raise UsageError(f"invalid data for {noun} {signal.removeprefix(REQUEST_PREFIX)}: {errors[0]}", hint=hint)
+
+
+def stored_mismatch(node: Node, stored: Any) -> str:
+    """Return why the stored payload of a signal does not match the node's `returns`, or an empty string."""
+    errors = [] if node.returns is None else problems(node.returns, for_validation(stored))
+    return errors[0] if errors else ""
+
+
+def received_signal(node: Node, step: Step, stored: Any) -> ReceivedSignal | None:
+    """Describe the answer that has ended the wait of an async flow. Return None for an approval."""
+    if not (isinstance(node.action, WaitAction) and node.action.signal):
+        return None
+    waited_ms = max(0, step.ended_wall - step.started_wall)
+    remaining_ms = None if node.timeout_ms is None else max(0, node.timeout_ms - waited_ms)
+    return ReceivedSignal(stored_mismatch(node, stored), remaining_ms)
 
 
 def _waits(plan: Plan) -> Iterator[tuple[Node, str]]:
