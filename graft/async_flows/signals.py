@@ -43,7 +43,8 @@ class SignalWait(Step):
 def receive_signal(call: PendingCall, entry: PageEntry, decoder: Decoder, warn: Callable[[str], None] | None) -> Any:
     """Return the result of a step that has received a signal. `warn` is None during a replay."""
     assert entry.signal is not None
-    problem = entry.signal.mismatch
+    # A class has the last word on its payload, since pydantic accepts more than the plan's type does.
+    problem = "" if call.spec.has_python_type else entry.signal.mismatch
     if not problem:
         try:
             return call.spec.restore(entry.value, decoder)

@@ -32,7 +32,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import steps
+from graft.engine import errors, steps
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
 from graft.engine.operations import answers, interaction
@@ -267,8 +267,21 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
         s.move(step, "join")
         step.started_wall = s.meta.clock
         s.agenda.append((steps.WAIT, (step, Decision(scope.no, ordinal, "wait"))))
+    elif _is_too_late(s, step):
+        s.move(step, "join")
+        step.started_wall = s.meta.clock
+        error = errors.step_error(s, step, "timeout", "its time was over before it started")
+        steps.finish(s, step, "timed_out", f"{error.type}: {error.title}", error=error)
     else:
         steps.become_ready(s, step)
+
+
+def _is_too_late(s: State, step: Step) -> bool:
+    """Return whether a call has no time left to start in. A wait still starts, since its answer may be buffered."""
+    node = s.node_of(step)
+    if s.meta.rules < 10 or isinstance(node.action, WaitAction) or step.may_have_effect or step.child != NONE:
+        return False
+    return 0 in (node.timeout_ms, node.total_timeout_ms)
 
 
 def _signal_of(s: State, step: Step) -> str:

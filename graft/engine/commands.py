@@ -48,6 +48,8 @@ must be confirmed stopped. A request confirmed with 303 had its effect and is no
 An idempotency key is added once among the descendants of a step. A flow that a forced failover paused stays paused.
 Runs count their tolerated failures. A trigger forgets the firings with the most frequent outcome first.
 10: A new history of an async flow has version 1.
+A step whose timeout is zero expires at once. A wait that expires takes a signal that was held back for it. A wait that
+is not in the run's plan has its signal checked by a decision.
 """
 
 FAIR_RULES: Final = 3
@@ -104,6 +106,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
         value, params, outputs    data (JSON)
         sleep, until              number (duration in ms, or Unix ms)
         wait                      data (the question as JSON), reason (its summary)
+        wait, of a taken signal   number (that of the answer), error (if the payload has the wrong type)
         items                     data (JSON), number (item count), reused (results)
         done, again               error, if the loop has no iterations left
 

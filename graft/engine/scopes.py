@@ -735,6 +735,7 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.ACQUIRE_KEY: concurrency.acquire,
     steps.WAIT: answers.start_wait,
     steps.OFFER: answers.offer,
+    steps.EXPIRE: answers.expire,
     steps.EXPAND: expansion.start_added,
     steps.EXPAND_AGAIN: expansion.restart_added,
     steps.ACTIVATED: calls.settle,

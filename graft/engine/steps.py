@@ -127,6 +127,7 @@ WAIT: Final = "wait"  # wait for an approval or a signal
 EXPAND: Final = "expand"  # run added nodes
 EXPAND_AGAIN: Final = "expand_again"  # rerun previously added nodes
 OFFER: Final = "offer"  # deliver the buffered signals that async flows are ready for
+EXPIRE: Final = "expire"  # end a wait whose timeout had passed when it started
 ACTIVATED: Final = "activated"  # record an activation of an async flow
 
 RESTART: Final = "again"

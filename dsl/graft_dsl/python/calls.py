@@ -70,6 +70,11 @@ class StepSpec:
     def is_signal(self) -> bool:
         return self.is_builtin and self.target.__name__ == "signal"
 
+    @property
+    def has_python_type(self) -> bool:
+        """True for a built-in step whose `returns` is an annotation, and not a type in the syntax of a flow file."""
+        return self.is_builtin and not isinstance(self.options.get("returns", ""), (str, dict, list))
+
     def identity(self) -> str:
         """Return what has to be equal on replay, besides stored arguments. Policies such as `retry` may change."""
         if self.captured:
@@ -115,9 +120,9 @@ class StepSpec:
         """Convert the step's stored result to what awaiting it returns. Raises ValueError."""
         if hasattr(self.target, "restore_result"):
             return self.target.restore_result(value, decoder)
-        if not self.is_builtin or isinstance(returns := self.options.get("returns", ""), (str, dict, list)):
+        if not self.has_python_type:
             return decoder.decode(value)
-        return flow_runtime.convert(returns, value, decoder)
+        return flow_runtime.convert(self.options["returns"], value, decoder)
 
 
 _POLICIES: Final = frozenset(

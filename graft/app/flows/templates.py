@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 
 from attrs import evolve
 
+from graft.app.flows.computed_durations import with_expired_timeouts, with_valid_durations
 from graft.app.flows.python_flows import build_in_process, inspection, python_target
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.errors import InvalidFlow, UsageError
@@ -139,7 +140,7 @@ def _compile(
     try:
         for name, source in secrets.items():
             secret(name, **source)
-        _declare(spec)
+        _declare(with_valid_durations(spec))
         is_async = getattr(spec.target, "is_async", False)  # it gets exact arguments, which need no validator
         validation = (lambda *_: {}) if is_async else hooks.validation_of
         inspector = evolve(hooks, target_of=target_of, signature_of=signature_of, validation_of=validation)
@@ -152,7 +153,7 @@ def _compile(
         expected = f"; expected {first.wanted}" if first.wanted else ""
         raise UsageError(f"invalid step `{spec.name}`: {first.message}{expected}", hint=first.suggestion) from None
     plan = compiled.plan
-    node = _with_arguments(plan.root.nodes[0], spec)
+    node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
     check, undo = (
         _complete(other, spec, trees, functions) for other, trees in ((node.check, spec.trees()), (node.undo, {}))
     )

@@ -10,6 +10,11 @@ The payload is stored under the digest of the answer's id, and a row in `keys` d
 row records that a step has prompted. Answered steps are evicted, so a second approval would otherwise be buffered for
 the next generation.
 
+The service checks a payload against every wait in the run's plan. It cannot know the waits that are added later, by a
+step or in a sub-flow that an async flow calls. Such a wait becomes `ready` again when it takes a signal, and the leader
+decides whether the payload matches. If not, the signal is set aside and the wait continues. An async flow checks its
+own signals (`graft.async_flows.signals`).
+
 Timers fire only while a leader drives the run, so an answer can overtake an overdue one. The engine fires that timer
 first (`overdue_timer`).
 
@@ -36,6 +41,7 @@ from graft.plan.quantities import render_duration
 from graft.statuses import APPROVAL, NO_ANSWER, SIGNAL
 
 MAX_BUFFERED: Final = 1000  # buffered answers per run
+MAX_REASON: Final = 400  # characters that describe a signal that was set aside
 NOT_WAITING: Final = "the step does not wait for an answer any more"
 TOO_LATE: Final = "the answer came too late: the step has timed out"
 TOO_MANY: Final = f"{MAX_BUFFERED} answers are kept for it already, and nothing has taken them"
@@ -59,7 +65,15 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     step, decision = item
     if step.status != "ready" or step.reason == NO_ANSWER:
         return  # cancelled earlier on the agenda, or a duplicate decision after a timeout
+    if decision.number != step.answer:
+        return  # a duplicate decision from before the step took this signal
+    if step.answer and decision.error is None:
+        steps.finish(s, step, "succeeded", step.reason)
+        return
     action, run, key = action_of(s, step), s.run_of(step), steps.key_of(step)
+    is_continued = bool(step.answer)
+    if decision.error is not None:
+        _set_aside(s, step, f"{action.signal} ({step.reason}): {decision.error.title}")
     s.move(step, "wait", SIGNAL + action.signal if action.signal else APPROVAL + decision.reason)
     if not action.signal:
         s.write("values", _question_key(*key), decision.data or b"null")
@@ -67,15 +81,27 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     to = action.signal or _address(step.scope, step.ordinal)
     early = next((buffered for buffered in run.buffered_answers if buffered.to == to), None)
     if early is not None and not (action.signal and s.scope_of(step).history is not None):
-        s.edit(run)
-        run.buffered_answers = tuple(buffered for buffered in run.buffered_answers if buffered is not early)
-        _deliver(s, step, early)
+        _deliver_buffered(s, step, early)
         return
     step.position = fairness.next_number(s)
     s.listen(step)
     if not action.signal:
         s.call_hook("waiting", run, step)
-    _start_timeout(s, step)
+    if is_continued:
+        _continue_timeout(s, step)
+    else:
+        _start_timeout(s, step)
+    if s.meta.rules >= 10 and 0 < step.wake <= s.meta.wall:
+        s.agenda.append((steps.EXPIRE, step))
+
+
+def _set_aside(s: State, step: Step, description: str) -> None:
+    """Discard the signal that a step has taken. Its payload stays stored, so that a repeat is still a duplicate."""
+    reason = f"set aside an invalid signal {description}"[:MAX_REASON]
+    s.record_event(step.run, step.scope, step.ordinal, "answered", reason, 0)
+    s.edit(step)
+    step.answer = 0
+    step.out = 0
 
 
 def _start_timeout(s: State, step: Step) -> None:
@@ -115,6 +141,12 @@ def renew_timeout(s: State, step: Step, old_limit: int | None) -> None:
     limit = s.node_of(step).timeout_ms
     if limit == old_limit or 0 < step.wake <= s.meta.wall:
         return
+    _continue_timeout(s, step)
+
+
+def _continue_timeout(s: State, step: Step) -> None:
+    """Set the timeout of a wait, counted from when it started."""
+    limit = s.node_of(step).timeout_ms
     s.edit(step)
     if s.meta.rules >= 9 and s.meta.failovers and step.started_wall <= s.meta.failover_at:
         step.wake = 0  # counted from its start, the new timeout could expire before a lost answer is repeated
@@ -138,10 +170,18 @@ def addressee(answer: BufferedAnswer) -> tuple[int, int] | None:
     return (int(scope), int(ordinal)) if slash and scope.isdecimal() and ordinal.isdecimal() else None
 
 
+def expire(s: State, step: Step) -> None:
+    """End a wait that started after its deadline, unless it has received a buffered signal since."""
+    if step.awaits_answer:
+        time_out(s, step)
+
+
 def time_out(s: State, step: Step) -> None:
-    """Apply `on_timeout` to an expired wait."""
+    """Apply `on_timeout` to an expired wait, unless a signal that came in time is being held back for it."""
     action, node = action_of(s, step), s.node_of(step)
-    if action.on_timeout == "value":
+    if s.meta.rules >= 10 and (held := _held_signal(s, step, action.signal)) is not None:
+        _deliver_buffered(s, step, held)
+    elif action.on_timeout == "value":
         s.move(step, "join", NO_ANSWER)
         step.wake = 0
         s.effects.append(steps.decide(s, step))
@@ -150,9 +190,18 @@ def time_out(s: State, step: Step) -> None:
     else:
         problem = f"no signal {action.signal} came" if action.signal else f"nobody answered {node.name}"
         limit = node.timeout_ms  # an upgrade may have removed it after it expired
-        when = "in time" if limit is None else f"within {render_duration(limit)}"
+        when = "in time" if not limit else f"within {render_duration(limit)}"
         error = errors.step_error(s, step, "timeout", f"{problem} {when}")
         steps.finish(s, step, "timed_out", f"{error.type}: {error.title}", error=error)
+
+
+def _held_signal(s: State, step: Step, name: str) -> BufferedAnswer | None:
+    """Return the buffered signal that a wait would get, after the waits ahead of it have had theirs."""
+    signals = [answer for answer in s.run_of(step).buffered_answers if answer.to == name]
+    if not signals:
+        return None
+    rank = s.listeners.waiting(step.run, name).index((step.position, steps.key_of(step)))
+    return signals[rank] if rank < len(signals) else None
 
 
 # Delivery
@@ -282,12 +331,32 @@ def _address(scope: int, ordinal: int) -> str:
     return f"{scope}/{ordinal}"
 
 
+def _deliver_buffered(s: State, step: Step, answer: BufferedAnswer) -> None:
+    run = s.run_of(step)
+    s.edit(run)
+    run.buffered_answers = tuple(buffered for buffered in run.buffered_answers if buffered is not answer)
+    _deliver(s, step, answer)
+
+
+def _needs_type_check(s: State, step: Step) -> bool:
+    """Return whether a step waits for a signal of a type that neither the service nor an async flow has checked."""
+    scope = s.scope_of(step)
+    if s.meta.rules < 10 or not scope.source or scope.history is not None:
+        return False
+    return bool(action_of(s, step).signal) and s.node_of(step).returns not in (None, "any")
+
+
 def _deliver(s: State, step: Step, answer: BufferedAnswer) -> None:
     if not answer.digest:
         error = errors.step_error(s, step, "rejected", f"{s.node_of(step).name} was {answer.why}")
         steps.finish(s, step, "failed", answer.why, error=error)
         return
-    steps.finish(s, step, "succeeded", answer.why)
+    if _needs_type_check(s, step):
+        s.move(step, "join", answer.why)
+        step.wake = 0
+        s.effects.append(steps.decide(s, step))
+    else:
+        steps.finish(s, step, "succeeded", answer.why)
     step.answer, step.out = answer.number, answer.digest
     if answer.to.startswith(REQUEST_PREFIX):
         interaction.record_receiver(s, step)

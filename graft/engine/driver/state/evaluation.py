@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from graft.engine.commands import Decision
 from graft.engine.driver.result_limits import ResultLimits
-from graft.engine.driver.state.answers import encode_question, timeout_answer
+from graft.engine.driver.state.answers import encode_question, stored_mismatch, timeout_answer
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
@@ -234,6 +234,8 @@ class Decider:
         if isinstance(node.action, WaitAction) and self._has_timed_out(effect):
             assert node.action.default is not None, f"{node.name} has no `on_timeout` value"
             return self._timeout_result(effect, node, node.action, programs[node.action.default](lookup))
+        if isinstance(node.action, WaitAction) and (verdict := self._check_signal(effect, node)) is not None:
+            return verdict
         if effect.level == 0 and node.when is not None and not view(programs[node.when](lookup)):
             return Decision(scope, ordinal, "skip", reason=f"{WHEN_FALSE}{render(node.when)}"[:200])
         if node.layer(effect.level) == "loop":
@@ -262,6 +264,15 @@ class Decider:
         """Return whether the step's wait has timed out."""
         step = self._values.step(*effect.key)
         return step is not None and step.reason == NO_ANSWER
+
+    def _check_signal(self, effect: Decide, node: Node) -> Decision | None:
+        """Check the type of the signal that a wait has taken, or return None if it has taken none."""
+        step = self._values.step(*effect.key)
+        if step is None or not step.answer:
+            return None
+        mismatch = stored_mismatch(node, self._values.answer(step.run, step.answer))
+        error = ErrorRecord("output_schema", mismatch) if mismatch else None
+        return Decision(step.scope, step.ordinal, "wait", number=step.answer, error=error)
 
     def _timeout_result(self, effect: Decide, node: Node, wait: WaitAction, value: Any) -> Decision:
         """Build the result of an expired wait from its `on_timeout` value."""

@@ -154,6 +154,10 @@ class Values:
             return decode_stored(data)
         return None if step.child == NONE else self._collect_results(self.scope(run, step.child))
 
+    def answer(self, run: int, number: int) -> Any:
+        """Return the payload of an approval or a signal, in stored form."""
+        return decode_stored(self._view.answer(run, number) or b"null")
+
     def _collect_results(self, scope: Scope) -> Any:
         if scope.added:
             return self.params(scope.run, scope.no)  # the result of the step that added the scope
