@@ -57,6 +57,20 @@ def test_backup_of_idle_directory(graft: Graft, tmp_path: Path) -> None:
     assert result.code == 0
 
 
+def test_a_url_is_not_taken_for_a_path(graft: Graft, tmp_path: Path) -> None:
+    (tmp_path / "go").touch()
+    (tmp_path / "s3:" / "bucket").mkdir(parents=True)
+    assert graft("run", "flow.toml").code == 0
+    assert graft("backup", "b").code == 0
+    url = "s3://bucket/b"
+    for words in (("backup", url), ("restore", url, "new"), ("restore", "b", url)):
+        result = graft(*words)
+        assert result.code == 2
+        assert f"{url} is a URL, but a local path is required" in result.err
+    assert not list((tmp_path / "s3:" / "bucket").iterdir())
+    assert "delete the object `owner`" in graft("restore", "b", "new").err
+
+
 def test_backup_after_process_is_killed(graft: Graft, tmp_path: Path) -> None:
     """The backup includes changes that are only in the log."""
     command = [sys.executable, "-m", "graft", "run", "flow.toml", "--id", "cut"]

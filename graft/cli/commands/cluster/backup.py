@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 from shlex import quote
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 DAEMON_SECONDS: Final = 30.0  # for a daemon without a socket to start up or shut down
 RETRY_SECONDS: Final = 0.05
+URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+OWNER_NOTE: Final = "  with `storage.files`, delete the object `owner` there once the old cluster is gone for good"
 
 
 @click.command("backup")
@@ -41,6 +44,7 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
     The backup holds the state of the responding member. It includes stored files and, for a cluster, step logs. Restore
     it with `graft restore FILE DIR`.
     """
+    _check_is_path(file, hint="write the backup to a local file, then upload that")
     path = Path(file)
     if path.is_dir():
         raise UsageError(f"{file} is a directory", hint="name the file to write")
@@ -60,6 +64,12 @@ def command(file: str, no_files: bool, as_json: bool, location: Location) -> Non
     note(f"wrote {file}: {render_size(size)}" + (f", with {_files(tally.files)}" if tally.files else ""))
     if tally.missing:
         note(f"  {tally.missing} more could not be read: run `graft doctor` on the data directory to list them")
+
+
+def _check_is_path(argument: str, *, hint: str) -> None:
+    """Raise UsageError for a URL, which would be taken for a path in a local directory such as `s3:`."""
+    if URL.match(argument):
+        raise UsageError(f"{argument} is a URL, but a local path is required", hint=hint)
 
 
 def _back_up(location: Location, path: Path, *, with_files: bool) -> int:
@@ -111,6 +121,8 @@ def restore(file: str, directory: str, only_files: bool, keys: str | None, assum
     """
     from graft.member.server.restore import restore, restore_files
 
+    _check_is_path(file, hint="download the backup, then restore that file")
+    _check_is_path(directory, hint="name a directory on a local disk")
     if only_files and keys:
         raise UsageError("--keys cannot be combined with --files", hint="an existing directory keeps its keys")
     if only_files:
@@ -146,6 +158,7 @@ def _print_restored(restored: RestoreResult, directory: str) -> None:
         note(f"  without {_files(restored.missing)}, which the backup excludes: `cp -a` them to {directory}/files")
     flags = f" --data {quote(directory)}"
     note(f"  `graft runs{flags}` lists them; `graft serve` on it starts the first member of a new cluster")
+    note(OWNER_NOTE)
     if restored.protection is None:
         note("warning: any step that ran after the backup will run again, even a `once` step")
     else:

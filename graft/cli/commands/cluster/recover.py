@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.cli.commands.cluster.backup import print_protection, protection_fields
+from graft.cli.commands.cluster.backup import OWNER_NOTE, print_protection, protection_fields
 from graft.cli.render.terminal import note, out, out_json
 
 if TYPE_CHECKING:
@@ -57,6 +57,7 @@ def command(directory: str, yes: bool, assume_current: bool, as_json: bool) -> i
         return 0
     note(f"{result.member} is now the only member of {result.cluster}, as of log index {result.applied}")
     note(f"  lost: {', '.join(result.lost) or 'none'}; they can rejoin with empty directories")
+    note(OWNER_NOTE)
     if result.protection is not None:
         note("Entries that only they had are lost. Keep them stopped, along with their steps.")
         print_protection(result.protection, f" --data {quote(directory)}")
