@@ -159,7 +159,8 @@ class Bundles:
             raise UsageError(
                 f"the cluster is missing {len(missing)} files of the bundle {short_hash(bundle)}", hint=RESEND_HINT
             )
-        await self._replicate({bundle, *files})
+        if not self._runs.uses_bundle(bundle):  # otherwise it is durable, even while shared storage is down
+            await self._replicate({bundle, *files})
         now = trio.current_time()
         for key in [key for key, until in self._durable_until.items() if until <= now]:
             del self._durable_until[key]

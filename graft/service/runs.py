@@ -15,7 +15,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
-from graft.api.bundles import absolute_base
+from graft.api.bundles import absolute_base, bundle_base
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
@@ -162,6 +162,18 @@ class Runs(RunReader):
         """Raise Rejected if the cluster version does not support bundles, or a later feature of them."""
         if self._host.driver.version < since:
             raise too_old(self._host.driver.version, since)
+
+    def uses_bundle(self, bundle: str) -> bool:
+        """Return whether a deployed version, a schedule or an active run has its files in this bundle."""
+        state = self._host.engine.state
+        versions = [version for deployment in state.deployments.values() for version in deployment.versions]
+        bases = chain(
+            (location for version in versions for location in (version.base, version.source)),
+            (schedule.base for schedule in state.schedules.values()),
+            (run.base for run in state.runs.values()),
+        )
+        prefix = bundle_base(bundle)
+        return any(base.startswith(prefix) for base in bases)
 
     async def _checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()

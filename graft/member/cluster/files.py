@@ -150,10 +150,21 @@ class FileExchange:
         host.large_decisions.fetch, host.large_decisions.replicate = self.fetch, self.replicate
         rpc.on(KIND, self._receive)
 
+    @property
+    def warning(self) -> str:
+        """The warning for `graft status`, or ""."""
+        if self._shared is not None:
+            return self._shared.warning
+        if self.missing:
+            return f"{self._host.member} is fetching missing artifacts from other members: {self.missing}"
+        return ""
+
     async def run(self) -> None:
         """Serve peers until cancelled. All but executors also mirror the referenced files, to survive member loss."""
         backoff = FIRST_MIRROR_SECONDS
         async with trio.open_nursery() as self._nursery:
+            if self._shared is not None:
+                self._nursery.start_soon(self._shared.monitor)
             try:
                 while True:
                     member = self._host.driver.configuration.find(self._host.member)
@@ -212,9 +223,15 @@ class FileExchange:
         await fetch_all(self._blobs, partial(self.fetch, seconds=0), hashes)
 
     async def _fetch_once(self, sha256: str, source: str) -> bool:
-        """Try shared storage and then each peer. Raises `StorageError` for a local disk failure."""
-        if self._shared is not None and await self._shared.download(sha256):
-            return True
+        """Try shared storage and each peer. Raises `StorageError` for a local disk failure."""
+        if self._shared is None:
+            return await self._fetch_from_peers(sha256, source)
+        if self._shared.is_available:
+            return await self._shared.download(sha256) or await self._fetch_from_peers(sha256, source)
+        # A request to a store that is down may take minutes to fail.
+        return await self._fetch_from_peers(sha256, source) or await self._shared.download(sha256)
+
+    async def _fetch_from_peers(self, sha256: str, source: str) -> bool:
         members = sorted(
             self._host.engine.state.members.values(),
             key=lambda member: (member.id != source, not member.live, member.standby),
@@ -260,6 +277,13 @@ class FileExchange:
                 await self._replicate_to_all(body, replicas)
         for voter in sorted(self._other_voters() - replicas) if size >= LARGE else ():
             self._rpc.notify(voter, KIND, body)
+
+    async def replicate_for_client(self, hashes: Collection[str]) -> None:
+        """Like `replicate`, but raise `StorageError` during an outage of shared storage."""
+        if self._shared is not None:
+            await self._shared.upload_for_client(hashes)
+        else:
+            await self.replicate(hashes)
 
     def _voters(self) -> Voters:
         configuration = self._host.driver.configuration

@@ -187,7 +187,8 @@ class MemberProcess:
 
     def warnings(self) -> tuple[str, ...]:
         """Return process-level warnings for `graft status`."""
-        return tuple(filter(None, (self._certificate_warning(), self._artifact_warning())))
+        file_warning = "" if self.files is None else self.files.warning
+        return tuple(filter(None, (self._certificate_warning(), file_warning)))
 
     def _certificate_warning(self) -> str:
         if self.tls is None:
@@ -197,11 +198,6 @@ class MemberProcess:
         except GraftError as error:  # existing connections survive, which would hide the problem
             return f"the TLS files cannot be used for new connections: {error.message}"
         return expiry_warning(self.tls.certificate, authority=self.tls.authority)
-
-    def _artifact_warning(self) -> str:
-        if self.files is None or not self.files.missing:
-            return ""
-        return f"{self.identity.member} is fetching missing artifacts from other members: {self.files.missing}"
 
     async def warn_daily(self) -> None:
         while True:

@@ -430,7 +430,7 @@ def _install_handlers(
         member=member.id,
         read_barrier=member.runs.fresh,
         fetch=partial(files.fetch, seconds=FETCH_TIMEOUT_SECONDS),
-        replicate=files.replicate,
+        replicate=files.replicate_for_client,
         check_plan=ExecutorCheck(member.host, environments, serving.settings.executors, serving.settings.namespaces),
     )
     handlers = {
