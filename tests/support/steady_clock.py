@@ -3,7 +3,7 @@
 Members, servers and clients that share a test's event loop race each other's timeouts: elections, leases, keepalives
 and deadlines. `autojump_clock` removes those races only if nothing but timers is pending, since it also jumps while a
 thread or a process works. This clock instead follows real time while the loop is idle. Computing, waiting for one of
-Trio's threads and being stalled each count as at most one tick.
+Trio's threads or that of an async flow, and being stalled each count as at most one tick.
 
 Waiting for another process counts in full, so the clock does not help a test whose members are processes.
 
@@ -19,6 +19,8 @@ import time
 import pytest
 import trio
 from trio._core._thread_cache import ThreadCache
+
+from graft.worker.python.flow_thread import FlowThread
 
 TICK_SECONDS = 0.001
 SLICE_SECONDS = 0.02  # the longest wait for I/O, and so the most that a stall can count for
@@ -75,22 +77,30 @@ class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
 
 @pytest.fixture(autouse=True)
 def steady_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> SteadyClock:
-    steady, start_thread_soon = SteadyClock(), ThreadCache.start_thread_soon
+    steady = SteadyClock()
 
     def run(test, *, clock, instruments):
         return trio.run(test, clock=clock or steady, instruments=instruments)
 
-    def start_tracked_job(cache, function, deliver, name=None):  # Trio has no public hook for this
-        def deliver_and_finish(result):
-            try:
-                deliver(result)
-            finally:
-                steady.thread_jobs.discard(job)
+    def tracked(start):  # Trio has no public hook for this
+        def start_tracked_job(owner, function, deliver, *name):
+            def deliver_and_finish(result):
+                try:
+                    deliver(result)
+                finally:
+                    steady.thread_jobs.discard(job)
 
-        steady.thread_jobs.add(job := object())
-        start_thread_soon(cache, function, deliver_and_finish, name)
+            steady.thread_jobs.add(job := object())
+            try:
+                start(owner, function, deliver_and_finish, *name)
+            except RuntimeError:
+                steady.thread_jobs.discard(job)
+                raise
+
+        return start_tracked_job
 
     if request.node.get_closest_marker("trio"):
         request.node.add_marker(pytest.mark.trio(run=run), append=False)
-        monkeypatch.setattr(ThreadCache, "start_thread_soon", start_tracked_job)
+        monkeypatch.setattr(ThreadCache, "start_thread_soon", tracked(ThreadCache.start_thread_soon))
+        monkeypatch.setattr(FlowThread, "call_soon", tracked(FlowThread.call_soon))
     return steady

@@ -1,7 +1,8 @@
 """The handler for the function of an async flow. An attempt of it is one activation (`graft.plan.calls`).
 
-The worker keeps the coroutines of recent activations, so that a flow is not replayed at every step. They run on
-threads: on Trio's own, libraries would detect Trio, and a function that never yields would stop every other step.
+The worker keeps the coroutines of recent activations, so that a flow is not replayed at every step. Each has a
+thread (`FlowThread`): on Trio's own, libraries would detect Trio, and a function that never yields would stop every
+other step. A run whose coroutine has been evicted has no thread.
 """
 
 from __future__ import annotations
@@ -14,10 +15,9 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from itertools import islice
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -43,6 +43,7 @@ from graft.worker.python import import_context
 from graft.worker.python.closures import closure_function
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
+from graft.worker.python.flow_thread import FlowThread, ThreadCall
 from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.typed_values import encode_argument, encode_exact, make_decoder
 from graft.worker.results import StoredValue, encode_result
@@ -54,11 +55,13 @@ if TYPE_CHECKING:
     from graft.worker.resources import WorkerResources
 
 MAX_CACHED: Final = 500  # coroutines in a worker
+MAX_IDLE_SECONDS: Final = 300.0  # a coroutine that has not run for this long is evicted, to free its thread
 PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of its journal
-MAX_THREADS: Final = 64
+MAX_RUNNING: Final = 64  # coroutines that run at the same time
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
 YIELD_VARIABLE: Final = "GRAFT_FLOW_YIELD_SECONDS"
 CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
+REPLACED: Final = "the flow's coroutine was replaced"
 TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
 _TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
 
@@ -77,7 +80,9 @@ class FlowHost:
     def __init__(self, attempt: RunningAttempt, function: PythonFunction, flow: Any, page: JournalPage) -> None:
         self.attempt: RunningAttempt | None = attempt
         self._lock = threading.Lock()  # held while the coroutine runs
+        self.thread = FlowThread()
         self.thread_id = 0
+        self.used_at = time.monotonic()
         self.unloads = unload_count()  # after another, the coroutine's classes are not those that are decoded
         self.kept_until = 0.0  # Trio time
         self.users = 0  # attempts
@@ -111,8 +116,8 @@ class FlowHost:
     @contextmanager
     def _acting_for(self, attempt: RunningAttempt) -> Iterator[None]:
         with self._lock:
-            if self.execution.is_draining:  # it was discarded before this thread started
-                raise AttemptLost("lost_member", "the flow's coroutine was replaced")
+            if self.execution.is_draining:  # it was discarded while this call was queued
+                raise AttemptLost("lost_member", REPLACED)
             self.attempt, self.thread_id = attempt, threading.get_ident()
             self._decoders.clear()
             try:
@@ -134,6 +139,7 @@ class FlowHost:
         if is_finished := not self.execution.tasks:
             self.execution.release()
             del self.step
+            self.thread.stop()
         self._lock.release()
         return is_finished
 
@@ -209,7 +215,7 @@ class FlowHosts(trio.abc.AsyncResource):
     def __init__(self, resources: WorkerResources) -> None:
         self._background = resources.background
         self._hosts: dict[tuple[object, ...], FlowHost] = {}  # least recently used first
-        self.threads = trio.CapacityLimiter(MAX_THREADS)
+        self.running = trio.CapacityLimiter(MAX_RUNNING)
 
     @contextmanager
     def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
@@ -220,14 +226,25 @@ class FlowHosts(trio.abc.AsyncResource):
             self.discard(attempt, host)
         host = self._hosts[key] = self._hosts.pop(key) if key in self._hosts else _new_host(attempt, page, load)
         host.users += 1
+        host.used_at = time.monotonic()
         try:
             yield host
         finally:
             host.users -= 1
-            now = trio.current_time()
-            idle = (key for key, other in self._hosts.items() if other.kept_until <= now and not other.users)
-            for evicted in list(islice(idle, max(0, len(self._hosts) - MAX_CACHED))):
-                self._unwind(self._hosts.pop(evicted))
+            self.evict(MAX_CACHED)
+
+    def evict(self, limit: int) -> None:
+        """Evict the unused coroutines that exceed `limit` or have been idle for too long, oldest first."""
+        now = trio.current_time()
+        oldest_use = time.monotonic() - MAX_IDLE_SECONDS
+        evicted: list[tuple[object, ...]] = []
+        for key, host in self._hosts.items():
+            if len(self._hosts) - len(evicted) <= limit and host.used_at > oldest_use:
+                break
+            if host.kept_until <= now and not host.users:
+                evicted.append(key)
+        for key in evicted:
+            self._unwind(self._hosts.pop(key))
 
     def discard(self, attempt: RunningAttempt, host: FlowHost) -> None:
         if self._hosts.get(key := _key_of(attempt)) is host:
@@ -238,18 +255,23 @@ class FlowHosts(trio.abc.AsyncResource):
             self._background.start_soon(self._close, host)
 
     async def _close(self, host: FlowHost) -> None:
-        with trio.move_on_after(yield_seconds()):
-            await trio.to_thread.run_sync(host.close, abandon_on_cancel=True, limiter=self.threads)
+        """Unwind a coroutine on its thread, where its `finally` blocks find their thread-local state."""
+        try:
+            with trio.move_on_after(yield_seconds()):
+                async with self.running:
+                    call = ThreadCall(host.thread, host.close)
+                    host.thread.stop()
+                    await call.done.wait()
+        finally:
+            host.thread.stop()
 
     async def aclose(self) -> None:
         hosts, self._hosts = list(self._hosts.values()), {}
         with trio.move_on_after(CLOSE_SECONDS):
-            await trio.to_thread.run_sync(_close_all, hosts, abandon_on_cancel=True)
-
-
-def _close_all(hosts: list[FlowHost]) -> None:
-    for host in hosts:
-        host.close()
+            async with trio.open_nursery() as nursery:
+                for host in hosts:
+                    if not host.try_close():
+                        nursery.start_soon(self._close, host)
 
 
 def yield_seconds() -> float:
@@ -332,23 +354,22 @@ async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, wo
 
 async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
     """Run the coroutine, and stop it if it does not yield."""
-    limit, result = yield_seconds(), list[Any]()
-    token, done = trio.lowlevel.current_trio_token(), trio.Event()
-
-    def deliver(outcome: Any) -> None:
-        result.append(outcome)
-        with suppress(trio.RunFinishedError):
-            token.run_sync_soon(done.set)
-
-    async with hosts.threads:
-        trio.lowlevel.start_thread_soon(work, deliver)
-        while not done.is_set():
+    limit = yield_seconds()
+    async with hosts.running:
+        if host.thread.is_stopped:
+            raise AttemptLost("lost_member", REPLACED)
+        try:
+            call = ThreadCall(host.thread, work)
+        except RuntimeError as error:
+            hosts.evict(0)
+            raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
+        while not call.done.is_set():
             with trio.move_on_after(limit / 10):
-                await done.wait()
+                await call.done.wait()
             since = host.execution.busy_since
             if since is not None and time.monotonic() - since > limit and not host.step.is_debugged:
                 raise _interrupt(attempt, host, limit)
-    return result[0].unwrap()
+    return call.result()
 
 
 def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:

@@ -1,0 +1,90 @@
+"""The thread on which a flow's coroutine runs, and the thread-local state that it sees."""
+
+import threading
+
+import graft
+from graft import flow, signal
+from graft.worker.kinds import async_flows
+from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
+from tests.async_flows.tasks import echo
+from tests.support.waiting import until
+
+# ruff: noqa: F811
+
+state = threading.local()
+
+
+@flow
+async def remembering(name: str):
+    """Return the thread-local state that it finds at its start, and after each of its waits."""
+    probe.values.setdefault("threads", {})[name] = threading.current_thread()
+    seen = [getattr(state, "name", None)]
+    state.name = name
+    try:
+        await signal("go")
+        seen.append(getattr(state, "name", None))
+        await graft.step("inline", lambda: None)
+        await echo(name)
+        return [*seen, getattr(state, "name", None)]
+    finally:
+        probe.values.setdefault("unwound", []).append((name, getattr(state, "name", None)))
+
+
+async def start_waiting(site, names):
+    for name in names:
+        await site.start(remembering, name, name=name)
+        await site.reach("go", run_id=name)
+
+
+async def finish(site, names):
+    for name in names:
+        await site.runs.signal(name, "go", None)
+    for name in names:
+        assert await site.result(name) == [None, name, name]
+
+
+def with_threads():
+    return {name for name, thread in probe.values["threads"].items() if thread.is_alive()}
+
+
+async def test_each_run_has_its_own_thread_local_state(local, eviction):
+    await start_waiting(local, "abc")
+    await finish(local, "abc")
+    await until(lambda: not with_threads())
+    assert all(name == seen for name, seen in probe.values["unwound"])
+
+
+async def test_a_replay_after_a_crash_finds_no_thread_local_state(local):
+    await start_waiting(local, "ab")
+    await local.crash()
+    await finish(local, "ab")
+
+
+async def test_only_cached_coroutines_have_threads(local, monkeypatch):
+    monkeypatch.setattr(async_flows, "MAX_CACHED", 2)
+    await start_waiting(local, "abcd")
+    await until(lambda: with_threads() == {"c", "d"})
+    assert sorted(probe.values["unwound"]) == [("a", "a"), ("b", "b")]
+
+
+async def test_a_run_that_has_waited_for_long_gives_up_its_thread(local, monkeypatch):
+    await start_waiting(local, "ab")
+    monkeypatch.setattr(async_flows, "MAX_IDLE_SECONDS", 0)
+    await start_waiting(local, "c")
+    await until(lambda: not with_threads())
+    await finish(local, "abc")
+
+
+async def test_a_lack_of_threads_evicts_the_waiting_runs(local, monkeypatch):
+    start = threading.Thread.start
+
+    def start_unless_short(thread):
+        if thread.name == "graft flow" and len(with_threads()) == 2:
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    await start_waiting(local, "ab")
+    monkeypatch.setattr(threading.Thread, "start", start_unless_short)
+    await start_waiting(local, "c")
+    await until(lambda: with_threads() == {"c"})
+    await finish(local, "c")
