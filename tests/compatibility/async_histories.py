@@ -1,0 +1,200 @@
+"""Record waiting async runs with the code of a release: `python -m tests.compatibility.async_histories`.
+
+The archive in `fixtures/` contains:
+
+* `project/`: a copy of `async_project/`, with the data directory and the pinned code of its local runs;
+* `data/a`: the only member of a cluster, on which the same flow is deployed;
+* `versions.json`: the versions of Python and of the libraries whose values are in the histories.
+
+A local run stores the absolute directory of its flow, so the archive is always unpacked at `DIRECTORY`. The script
+also lets the release finish the runs, which must give the results in `EXPECTED`.
+"""
+
+import fcntl
+import json
+import lzma
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from contextlib import asynccontextmanager, contextmanager
+from importlib.metadata import version
+from pathlib import Path
+
+import trio
+
+from tests.compatibility.releases import FIXTURES, check_out, open_mixed_fleet
+
+RELEASE = "9f098a2d"
+ARCHIVE = FIXTURES / f"{RELEASE}-async.tar.xz"
+DIRECTORY = Path("/tmp/graft-async-fixture")
+PROJECT = DIRECTORY / "project"
+LIBRARIES = ("numpy", "pandas", "polars", "pyarrow")
+"""Each has a run of the same name, whose arguments encode differently under other versions of the library."""
+
+RESULTS = {
+    # These return the kinds of value that have changed.
+    **{family: [] for family in ("standard", "classes", "models", "pickles", "large", *LIBRARIES)},
+    "changed_results": ["GREEN", ["a", "b", "c", "d"]],
+    "set_order": [0, 104, 8, 16, 24],
+    "annotations": [4, [5]],
+    "stored_file": ["kept", "kept", 4],
+    "time_and_randomness": True,
+    "exception_fields": ["Declined", "declined visa", 1, "GREEN", True],
+    "exception_classes": [
+        {
+            "unstorable_argument": "ValueError",
+            "local_class": "KeyError",
+            "os": "OSError",
+            "json": "JSONDecodeError",
+            "validation": "ValidationError",
+            "base": "StepFailed",
+            "stop_iteration": "StepFailed",
+            "skip": "StepFailed",
+            "command": "StepFailed",
+            "timeout": "TimeoutError",
+        },
+        "a.txt",
+        1,
+        "exit.3",
+    ],
+    "exception_groups": ["ExceptionGroup('all', [ExceptionGroup('some', [KeyError(2)])])", 2, 100, "KeyError('inner')"],
+    "race": ["echo"],
+    "open_race": [["go"], [True, True]],
+    "completion_order": list(range(10)),
+    "gather_and_map": [["1", "two", "3"], [1, 2, 3], [None]],
+    "task_group": ["a", "b", "c", "caught"],
+    "anyio_group": ["a", "b", "c"],
+    "locks_and_queues": ["x0", "y1", "x2", "y3", "x4"],
+    "cancel_then_yield": [False, True, True],
+    "wake_up_order": ["event", "main", "a", "b", "c"],
+    "cancelled_waiters": ["get 2 item", [0, 1], [1, 3], "acquire 2", [2, 4]],
+    "cancelled_step": ["main", "step"],
+    "paused_in_cleanup": ["cleaned", True],
+    "swallowed_cancellation": ["shielded"],
+    "nested_deadlines": [[True, False], "TimeoutError", True],
+    "equal_deadlines": [[True, False], True],
+    "timeout_handler": ["after the deadline", True],
+    "cancelled_timeout_handler": "handled",
+    "background_task": ["tick"],
+    "unobserved_failure": "ZeroDivisionError('unseen')",
+    "signals": ["1.50", "output_schema", None, "kept"],
+    "approvals": [True, True],
+    "restart": "[Point(x=1, y=0.5), {<Color.RED: 1>}, <Level.HIGH: 20>]",
+    "sub_flows": ["Span(start=1, end=None)", "Declined", {"number": 2}, "Span(start=3, end=<Color.RED: 1>)"],
+    "inline_steps": [2, "GREEN 2", 3, 4],
+    "failed": ["handled", 7],
+    "pinned": ["recorded", "recorded"],
+}
+EXPECTED = {
+    **{name: {"result": result} for name, result in RESULTS.items()},
+    "cancelled_later": {"error": "cancelled", "state": {"result": "cleaned"}},
+    "never_observed_failure": {"error": "python.ZeroDivisionError"},
+    "abandoned_generator": {"result": [0], "state": {"result": "closed"}},
+    "requests": {"replies": [2, 3, "last"], "result": "served", "state": {"total": 6, "at": [1, 0.5]}},
+    "stream": {"result": None, "chunks": ["before", "after"]},
+    "undo": {"error": "python.ValueError", "chunks": ["<Color.GREEN: 2>", "Point(x=1, y=0.5)"]},
+    "overdue": {"result": True},  # It starts last, so that the recording ends before its deadline.
+}
+DEPLOYED = ("classes", "large", "wake_up_order", "open_race", "requests", "restart", "sub_flows", "failed", "pinned")
+
+
+def installed_versions():
+    return {"python": "{}.{}".format(*sys.version_info), **{library: version(library) for library in LIBRARIES}}
+
+
+@contextmanager
+def claim_directory():
+    """Create `DIRECTORY` for the block, after waiting for any other process that uses it."""
+    lock = os.open(DIRECTORY.with_suffix(".lock"), os.O_RDONLY | os.O_CREAT, 0o644)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        _remove_directory()
+        DIRECTORY.mkdir(mode=0o700)
+        try:
+            yield
+        finally:
+            _remove_directory()
+    finally:
+        os.close(lock)
+
+
+def _remove_directory():
+    for directory, _, _ in os.walk(DIRECTORY):
+        os.chmod(directory, 0o700)  # A shared workspace is read-only.
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+
+
+def unpack():
+    """Unpack the archive, edit the project as its author might have since, and return the recorded versions."""
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(DIRECTORY, filter="data")
+    (PROJECT / "edition.py").write_text('EDITION = "edited"\n')
+    return json.loads((DIRECTORY / "versions.json").read_text())
+
+
+def python_of(program):
+    """Return the command for the Python of a release, given the result of `check_out` or None for this tree."""
+    return [sys.executable] if program is None else program[: program.index(sys.executable) + 1]
+
+
+def drive(program, command, names, **variables):
+    arguments = [*python_of(program), "driver.py", command, *names]
+    output = subprocess.check_output(arguments, cwd=PROJECT, env=os.environ | variables)
+    return json.loads(output or "null")
+
+
+@asynccontextmanager
+async def serve(program):
+    """Start the member, and yield its address."""
+    async with open_mixed_fleet(DIRECTORY, "a") as fleet:
+        fleet.start("a", program)
+        await fleet.all_live()
+        yield fleet.processes["a"].address
+        await fleet.shut_down("a")
+
+
+async def finish_deployed(program=None):
+    async with serve(program) as address:
+        return drive(program, "finish", DEPLOYED, GRAFT_SERVER=address)
+
+
+async def start_deployed(program):
+    async with serve(program) as address:
+        await trio.run_process([*program, "deploy", "histories.py:history", "--server", address], cwd=PROJECT)
+        drive(program, "start", DEPLOYED, GRAFT_SERVER=address)
+
+
+def record(program):
+    shutil.copytree(Path(__file__).with_name("async_project"), PROJECT, ignore=shutil.ignore_patterns("__pycache__"))
+    (DIRECTORY / "recording").touch()
+    (DIRECTORY / "versions.json").write_text(json.dumps(installed_versions()))
+    trio.run(start_deployed, program)
+    drive(program, "start", EXPECTED)
+
+    def anonymize(entry):
+        if entry.name.endswith("__pycache__"):
+            return None
+        return entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+    with tarfile.open(ARCHIVE, "w:xz", preset=lzma.PRESET_EXTREME | 6) as archive:
+        for name in ("project", "data", "versions.json"):
+            archive.add(DIRECTORY / name, name, filter=anonymize)
+
+
+def main():
+    with tempfile.TemporaryDirectory() as code:
+        program = check_out(RELEASE, Path(code))
+        with claim_directory():
+            record(program)
+        with claim_directory():
+            unpack()
+            outcomes = [*drive(program, "finish", EXPECTED).items(), *trio.run(finish_deployed, program).items()]
+    wrong = [f"{name}: {outcome}" for name, outcome in outcomes if outcome != EXPECTED[name]]
+    sys.exit("\n".join(wrong) or None)
+
+
+if __name__ == "__main__":
+    main()

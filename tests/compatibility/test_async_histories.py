@@ -1,0 +1,42 @@
+"""Async runs that a release left waiting finish under this tree, with the results that the release would give.
+
+Their flows are in `async_project/histories.py`. A failure here means that a change strands runs across an upgrade:
+apply it only to histories of a later `HISTORY_VERSION`.
+"""
+
+import pytest
+import trio
+
+from tests.compatibility.async_histories import (
+    DEPLOYED,
+    EXPECTED,
+    LIBRARIES,
+    claim_directory,
+    drive,
+    finish_deployed,
+    installed_versions,
+    unpack,
+)
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def changed_libraries():
+    """Unpack the runs, and yield the libraries whose version differs from the recorded one."""
+    with claim_directory():
+        recorded = unpack()
+        installed = installed_versions()
+        if installed["python"] != recorded["python"]:
+            pytest.skip(f"the histories depend on how asyncio schedules tasks in Python {recorded['python']}")
+        yield {library for library in LIBRARIES if installed[library] != recorded[library]}
+
+
+def test_local_runs_finish_with_their_pinned_code(changed_libraries):
+    expected = {name: outcome for name, outcome in EXPECTED.items() if name not in changed_libraries}
+    assert drive(None, "finish", expected) == expected
+
+
+@pytest.mark.usefixtures("changed_libraries")
+def test_deployed_runs_finish():
+    assert trio.run(finish_deployed) == {name: EXPECTED[name] for name in DEPLOYED}
