@@ -14,6 +14,7 @@ from graft.errors import RequestRejected, RunConflict, UsageError
 
 WAIT_SECONDS: Final = 5.0  # of one poll, after which a client checks that its member is still up to date
 MAX_WAIT_SECONDS: Final = 60.0
+REACTION_SECONDS: Final = 5.0  # that a plain read of the state waits for a flow that is behind
 MAX_OFFSET: Final = 1 << 62
 
 
@@ -24,11 +25,13 @@ class PublishedView:
     Attributes:
         version: Increases whenever the flow has published. It is 0 before that.
         is_finished: True if the run has finished, so that the state no longer changes.
+        is_behind: True if the flow has yet to react to its start, or to a message that it was given before this read.
     """
 
     fields: dict[str, Any]
     version: int
     is_finished: bool
+    is_behind: bool = False
 
 
 class PublishedState(dict[str, Any]):
@@ -37,15 +40,19 @@ class PublishedState(dict[str, Any]):
     Attributes:
         version: Increases whenever the flow has published, and is 0 before. Pass it as `after` to wait for a change.
         is_finished: True if the run has finished, so that the state no longer changes.
+        is_behind: True if the flow has yet to react to its start, or to a message that it was given before this read.
     """
 
     version = 0
     is_finished = False
+    is_behind = False
 
 
 def to_state(view: PublishedView) -> PublishedState:
     state = PublishedState(view.fields)
-    state.version, state.is_finished = view.version, view.is_finished
+    state.version = view.version
+    state.is_finished = view.is_finished
+    state.is_behind = view.is_behind
     return state
 
 

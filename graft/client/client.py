@@ -560,7 +560,7 @@ class Client:
     # Published state, requests and streams
 
     async def state(self, run_id: str, after: int | None = None) -> PublishedState:
-        """Return the fields that a run has published. With `after`, wait for a later version or the end of the run."""
+        """Return the fields that a run has published. See `Run.state`, also for `after`."""
         return to_state(await wait_for_state(self, run_id, after))
 
     async def request(self, run_id: str, name: str, data: Any = None, id: str = "") -> Any:

@@ -246,6 +246,9 @@ class Run:
     def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:
         """Return the fields that the flow has set with `graft.publish`. This runs none of the flow's code.
 
+        It first waits up to 5 seconds for the flow to react to its start, and to the signals that it has been given.
+        If that takes longer, the result has `is_behind` set.
+
         Args:
             after: The `version` of an earlier state. Wait until there is a later one, or the run has finished.
             timeout: How many seconds to wait for that, before raising TimeoutError.

@@ -6,13 +6,13 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 from attrs import evolve
 
-from graft.api.interaction import MAX_WAIT_SECONDS, PublishedView, StreamPage
+from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, StreamPage
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.spilled_values import load_run, load_step, load_value
 from graft.engine.effects import STATE_TOPIC, STREAM_TOPIC
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from graft.service.queries.history import RunReader
 
 SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long
+REACTION_POLL_SECONDS = 0.02
 
 T = TypeVar("T")
 R = TypeVar("R", "RunSummary", "RunView")
@@ -152,7 +153,25 @@ class StateReader(ABC):
 
     async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
         await self._wait_beyond(run_id, STATE_TOPIC, after, wait_seconds)
-        return self._history.interaction.published(self._stored(run_id))
+        messages = self._history.interaction.unseen_messages(self._stored(run_id))
+        if not after and not wait_seconds:
+            await self._wait_for_reaction(run_id, messages)
+        return self._history.interaction.published(self._stored(run_id), messages)
+
+    async def _wait_for_reaction(self, run_id: str, messages: set[int]) -> None:
+        """Give a run's flows a limited time to react to their start and to `messages`.
+
+        Later messages do not count, or a busy run would always be behind. Only a reaction that publishes is announced,
+        so this polls for the others.
+        """
+        deadline = self._now() + REACTION_SECONDS * 1000
+
+        def is_ready() -> bool:
+            return not self._history.interaction.is_reacting(self._stored(run_id), messages)
+
+        with suppress(RunConflict):  # no process is running it
+            while not is_ready() and self._now() < deadline:
+                await self._wait_until(run_id, STATE_TOPIC, is_ready, REACTION_POLL_SECONDS)
 
     async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
         await self._wait_beyond(run_id, STREAM_TOPIC, after, wait_seconds)

@@ -78,6 +78,52 @@ async def test_state_is_published_once_and_survives_restarts(site, eviction):
 
 
 @flow
+async def counts(total: int = 0):
+    while True:
+        graft.publish(total=total)
+        total += await signal("add")
+        if total % 4 == 0:
+            graft.restart(total=total)
+
+
+@flow
+async def counts_in_a_sub_flow():
+    await counts()
+
+
+async def test_state_reflects_the_start_and_earlier_signals(site):
+    await site.start(counts)
+    assert (await state_after(site, None)).fields == {"total": 0}
+    for total in range(3, 16, 3):
+        for _ in range(3):
+            await site.runs.signal("r", "add", 1)
+        state = await state_after(site, None)
+        assert (state.fields, state.is_behind) == ({"total": total}, False)
+
+
+async def test_state_reflects_a_signal_to_a_sub_flow(local):
+    await local.start(counts_in_a_sub_flow)
+    await local.reach("counts/add")
+    await local.runs.signal("r", "add", 5)
+    assert (await state_after(local, None)).fields == {"total": 5}
+
+
+async def test_state_does_not_wait_for_a_signal_that_the_flow_does_not_want(local):
+    await local.start(counts)
+    await local.runs.signal("r", "other")
+    assert not (await state_after(local, None)).is_behind
+
+
+async def test_the_state_of_a_paused_run_is_marked_as_behind(local):
+    await local.start(counts)
+    await local.reach("add")
+    await local.runs.pause("r")
+    await local.runs.signal("r", "add", 1)
+    state = await state_after(local, None)
+    assert (state.fields, state.is_behind) == ({"total": 0}, True)
+
+
+@flow
 async def publishes_badly(token: Annotated[str, Param(secret=True)], how: str):
     for value in ("x" * 300_000, object(), float("nan"), graft.secret("TOKEN")):
         with pytest.raises(UsageError):

@@ -57,7 +57,7 @@ async def test_a_conversation(deployed):
     await api.post_ok("/runs/r/signal", name="topic", data="tea", start=start)
     assert await say(api, text, id="1") == (200, text.upper())
     state = await api.read("/runs/r/state", after=0, wait=30)
-    assert state == {"fields": {"topic": "tea"}, "version": 1, "is_finished": False}
+    assert state == {"fields": {"topic": "tea"}, "version": 1, "is_finished": False, "is_behind": False}
     assert await say(api, "other", id="1") == (409, "conflict")
     assert await say(api, 7) == (400, "invalid_request")
     assert await say(api, "hi", as_user("vic", "viewer")) == (403, "forbidden")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
 from typing import Final
 
 import msgspec
 
 from graft.api.interaction import PublishedView, ReplyView, StreamItem, StreamPage
+from graft.engine.calls import history_of
 from graft.engine.driver.state.interaction import (
     published_fields,
     receiver_of,
@@ -38,10 +40,40 @@ class InteractionReader:
             raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
         return self._values.run(no)
 
-    def published(self, run_id: str) -> PublishedView:
+    def published(self, run_id: str, messages: Set[int]) -> PublishedView:
+        """Return the state, and whether it is behind the run's start or any of `messages` (see `unseen_messages`)."""
         run = self.run(run_id)
         fields = {name: msgspec.json.decode(value) for name, value in published_fields(self._view, run.no).items()}
-        return PublishedView(fields, run.published, run.status in FINAL)
+        return PublishedView(fields, run.published, run.status in FINAL, bool(self._lagging(run, messages)))
+
+    def unseen_messages(self, run_id: str) -> set[int]:
+        """Return the numbers of the signals and requests that a run has accepted, and no async flow has reacted to."""
+        run = self.run(run_id)
+        numbers = {answer.number for answer in run.buffered_answers}
+        for scope in self._values.async_scopes(run.no) if run.status not in FINAL else ():
+            numbers.update(receipt.number for receipt in history_of(scope).receipts)
+        return numbers
+
+    def is_reacting(self, run_id: str, messages: Set[int]) -> bool:
+        """Return whether a flow is behind, and will catch up without anyone's help."""
+        run = self.run(run_id)
+        return not run.paused and any(status != "waiting" for status in self._lagging(run, messages))
+
+    def _lagging(self, run: Run, messages: Set[int]) -> list[str]:
+        """Return the status of each flow function that has yet to react to its start or to one of `messages`.
+
+        A suspended function has reacted to all that it waits for, so the messages that remain buffered do not count.
+        """
+        statuses = []
+        for scope in self._values.async_scopes(run.no) if run.status not in FINAL else ():
+            history = history_of(scope)
+            function = self._values.step(run.no, scope.no, self._values.graph(scope).body[-1])
+            if function is not None and (function.is_suspended or function.status in FINAL):
+                continue
+            unseen = (*history.receipts, *run.buffered_answers)
+            if not history.seen or any(message.number in messages for message in unseen):
+                statuses.append("pending" if function is None else function.status)
+        return statuses
 
     def stream_page(self, run_id: str, after: int) -> StreamPage:
         run, items, size = self.run(run_id), list[StreamItem](), 0

@@ -1020,14 +1020,16 @@ class CallView(_message.Message):
     def __init__(self, template: _Optional[int] = ..., line: _Optional[str] = ..., nurseries: _Optional[_Iterable[str]] = ..., after: _Optional[_Iterable[str]] = ..., arguments: _Optional[str] = ..., is_cleanup: bool = ...) -> None: ...
 
 class PublishedView(_message.Message):
-    __slots__ = ("fields", "version", "is_finished")
+    __slots__ = ("fields", "version", "is_finished", "is_behind")
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    IS_BEHIND_FIELD_NUMBER: _ClassVar[int]
     fields: bytes
     version: int
     is_finished: bool
-    def __init__(self, fields: _Optional[bytes] = ..., version: _Optional[int] = ..., is_finished: bool = ...) -> None: ...
+    is_behind: bool
+    def __init__(self, fields: _Optional[bytes] = ..., version: _Optional[int] = ..., is_finished: bool = ..., is_behind: bool = ...) -> None: ...
 
 class ReplyView(_message.Message):
     __slots__ = ("status", "value")

@@ -21,14 +21,19 @@ POSITION = click.IntRange(0, MAX_OFFSET)
 @click.command("state")
 @run_argument(required=False)
 @click.option("--after", type=POSITION, metavar="VERSION", help="Wait for a later version, or the end of the run.")
-@click.option("--json", "as_json", is_flag=True, help="Print `fields`, `version` and `is_finished`.")
+@click.option("--json", "as_json", is_flag=True, help="Print `fields`, `version`, `is_finished` and `is_behind`.")
 @location_options
 def state(run: str | None, after: int | None, as_json: bool, location: Location) -> None:
-    """Print the fields that RUN (default: the last) has set with `graft.publish`, as JSON."""
+    """Print the fields that RUN (default: the last) has set with `graft.publish`, as JSON.
+
+    It first waits up to 5 seconds for the flow to react to its start, and to the signals that it has been given.
+    """
 
     async def body(source: RunReader) -> None:
         view = await wait_for_state(source, await resolve_run_id(source, run or "last"), after)
         out_json(asdict(view, recurse=False) if as_json else view.fields)
+        if view.is_behind and after is None and not as_json:
+            note("the flow has not reacted to its start or to a message yet; see `graft show`")
 
     read(location, body)
 

@@ -110,6 +110,15 @@ class Values:
         no = scope.no if scope.of == NONE else scope.of
         return self._engine.state.journals.get(scope.run, {}).get(no) or self._view.journal(scope.run, no)
 
+    def async_scopes(self, run: int) -> list[Scope]:
+        """Return the scopes in which a run's async flows have started and not ended."""
+        state = self._engine.state
+        if run in state.runs:
+            scopes = [self.scope(run, no) for no in state.journals.get(run, ())]
+        else:
+            scopes = self._view.scopes_of(run)
+        return [scope for scope in scopes if scope.history is not None and scope.status != "ended"]
+
     def plan_of(self, scope: Scope, ordinal: int) -> PlanGraph:
         """Return the plan that defines a step's node, which for a call or its undo is the call's template."""
         journal = self.graph(scope).journal
