@@ -5,11 +5,8 @@ they were batched, or whether it is live or replaying. The calls that it makes a
 them, and an activation reports whichever are unrecorded when it reaches the end of the journal. That one rule covers
 the first execution, a replay, and an activation whose outcome was lost.
 
-A recorded call is matched by its name and arguments, and only among equal ones by its branch and order. Numbering
-calls would exchange results whenever branches start in another order, as they do when a flow iterates over a set.
-
-The replay has diverged if the journal has a call that the function has not made, or if the function does something new
-in response to an event that an earlier activation has already handled. Nothing is recorded then.
+The replay has diverged if the journal has a call that the function has not made (`matching`), or if the function does
+something new in response to an event that an earlier activation has already handled. Nothing is recorded then.
 """
 
 from __future__ import annotations
@@ -22,18 +19,21 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import Context
 from hashlib import blake2b
-from itertools import count, islice
+from itertools import chain, count, islice
 from random import Random
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 import msgspec
 
 import graft.flow_runtime as flow_runtime
-from graft.async_flows import scopes, signals, steps
+from graft.async_flows import divergence, scopes, signals, steps
+from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import Task
+from graft.async_flows.matching import UnrecordedCalls
 from graft.async_flows.outbox import Outbox
+from graft.async_flows.received import ReceivedValues, Restored, watching
 from graft.async_flows.source_lines import suspended_line
 from graft.async_flows.steps import CallOutcome, PendingCall, StepSpec, describe_call
 from graft.async_flows.unwinding import unwinding_position
@@ -46,6 +46,7 @@ from graft.plan.calls import (
     WARNING_CALLS,
     Activation,
     Call,
+    CallDetails,
     JournalPage,
     NewCall,
     PageEntry,
@@ -56,6 +57,7 @@ from graft.plan.tags import displayed
 from graft.statuses import CANCELLED_BY_FLOW, NO_ANSWER
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError, Decoder
+from graft.values.encoding import Substitute
 from graft.values.json_data import encode_json
 
 MAX_SUMMARY: Final = 100  # characters
@@ -79,8 +81,11 @@ class Services(Protocol):
     def has_secret(self, data: bytes) -> bool:
         """Return whether JSON contains one of the run's secrets."""
 
-    def encode(self, value: Any, allows_pickle: bool) -> Any:
+    def encode(self, value: Any, allows_pickle: bool, substitute: Substitute) -> Any:
         """Return the exact stored form of a value. Raises CodecError."""
+
+    def encode_and_discard(self, value: Any, substitute: Substitute) -> None:
+        """Pass the tags of a value to `substitute` as `encode` would, but store nothing."""
 
     def pack(self, table: dict[str, Any]) -> bytes:
         """Return a table of stored values as JSON of a size that can be recorded."""
@@ -97,10 +102,6 @@ class Services(Protocol):
         """Discard the flow's output, or stop doing so."""
 
     def warn(self, text: str) -> None: ...
-
-
-class Diverged(GraftError):
-    """A replay does not match the journal."""
 
 
 class Restart(BaseException):
@@ -148,14 +149,13 @@ class Execution(steps.StepLoop):
         self._nurseries = count(1)
         self._new_timers: list[PendingCall] = []
         self._timers: dict[int, PendingCall] = {}  # by the `id` of their handle
-        self._unrecorded: dict[int, PendingCall] = {}  # by number
-        self._candidates: dict[
-            tuple[str, int], dict[int, dict[int, PendingCall]]
-        ] = {}  # by identity, branch and number
+        self._unrecorded = UnrecordedCalls[PendingCall]()
         self._recorded: dict[int, PendingCall] = {}  # by ordinal
         self._cancels: dict[int, int] = {}  # not recorded yet: positions by ordinal
         self._templates: set[int] = set()
         self._outbox = Outbox()
+        self._received = ReceivedValues()
+        self._pythons: set[int] = set()  # the versions that have recorded calls
         context.run(flow_runtime.running.set, self)
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self))
 
@@ -172,15 +172,22 @@ class Execution(steps.StepLoop):
         """
         self._services, self._seen = services, page.seen
         if page.start <= self.consumed:
-            with self.running():
-                for entry in page.entries[self.consumed - page.start :]:
-                    self._read(entry)
-                    self.consumed += 1
+            try:
+                with self.running():
+                    for entry in page.entries[self.consumed - page.start :]:
+                        self._read(entry)
+                        self.consumed += 1
+            except Diverged as error:
+                # Nothing has changed, so the requested page leads to the same error, with a better message.
+                if not (error.needs_details and page.offers_details):
+                    raise
         if self.consumed < page.length:
             return Report("suspended", Activation(self.epoch, self.consumed, needs_page=True))
         services.set_replaying(False)
         if not page.is_rewound:
             self._check_nothing_is_new()
+        if page.is_trial:
+            self._check_sleeps_are_unchanged()
         self._outbox.discard(self._seen)
         if (limit := self._outbox.limit(self._position)) < self._ended_at or not self._ended_at:
             try:
@@ -234,9 +241,12 @@ class Execution(steps.StepLoop):
         if entry.kind == "start":
             self.history_version = entry.ordinal
             tables = self._services.load(entry.value)
-            params = self._services.bind_params()
-            for table in tables:
-                params |= {name: self._services.decoder(False).decode(value) for name, value in table.items()}
+            with watching(decoder := self._services.decoder(False)) as restored:
+                params = self._services.bind_params()
+                for table in tables:
+                    params |= {name: decoder.decode(value) for name, value in table.items()}
+            for param in params.values():
+                self._note_received(param, restored)
             self._overrides, self.started_at = tables[-1] if tables else {}, entry.number
             return lambda: self._start(params)
         call = self._recorded.get(entry.ordinal)
@@ -254,7 +264,9 @@ class Execution(steps.StepLoop):
             return CallOutcome(entry.ordinal, signals.receive_signal(call, entry, decoder, warn))
         if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
             try:
-                value = call.spec.restore(self._services.load(entry.value), decoder)
+                with watching(decoder) as restored:
+                    value = call.spec.restore(self._services.load(entry.value), decoder)
+                self._note_received(value, restored)
                 return CallOutcome(entry.ordinal, value, is_irrevocable=entry.is_irrevocable)
             except ValueError as mismatch:  # such as a signal that arrived before its type was known
                 error = StepFailed("output_schema", str(mismatch), step=call.path)
@@ -268,6 +280,10 @@ class Execution(steps.StepLoop):
             error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
         raised = error or step_exception(self._services.load(entry.value), entry.error, decoder)
         return CallOutcome(entry.ordinal, error=with_origin(raised, self._position + 1, entry.error))
+
+    def _note_received(self, value: Any, restored: Restored) -> None:
+        if self.history_version:
+            self._received.add(value, restored, self._services.encode_and_discard)
 
     def _start(self, params: dict[str, Any]) -> None:
         async def main() -> Any:
@@ -286,7 +302,7 @@ class Execution(steps.StepLoop):
         if call.waiter is not None:
             call.waiter.set_result(outcome)
         elif call.timer is not None and self._timers.pop(id(call.timer), None) is not None:
-            self.now = max(self.now, call.timer.when())
+            self.now = max(self.now, call.timer.when() if call.replayed_ms is None else call.stored["until"])
             self.schedule(call.timer)
             if call.task is not None and call.spec == "sleep":
                 call.task.frontier = {call.ordinal: None}
@@ -311,9 +327,7 @@ class Execution(steps.StepLoop):
 
     def _has_live_call(self) -> bool:
         return any(
-            call.timer is None or not call.cancelled_at
-            for calls in (self._unrecorded, self._recorded)
-            for call in calls.values()
+            call.timer is None or not call.cancelled_at for call in chain(self._unrecorded, self._recorded.values())
         )
 
     # The end of the function
@@ -392,7 +406,7 @@ class Execution(steps.StepLoop):
         assert not self.tasks, "its `finally` blocks would run outside the flow"
         self._main, self._fatal, self.is_draining = None, None, True
         del self._services, self._context, self._root  # cycles would wait for the rare full collections
-        for calls in (self._unrecorded, self._candidates, self._recorded, self._timers, self._new_timers):
+        for calls in (self._unrecorded, self._received, self._recorded, self._timers, self._new_timers):
             calls.clear()
         ctypes.pythonapi.Py_DecRef(ctypes.py_object(self))
 
@@ -434,27 +448,26 @@ class Execution(steps.StepLoop):
             value._unawaited()
         try:
             with self._serving():
-                return self._services.encode(value, self.allows_pickle)
+                return self._services.encode(value, self.allows_pickle, self._received.substitute)
         except CodecError as error:
             self.refuse(f"the argument `{name}{error.path}`{owner} {error.message}", error.hint or "")
 
     def start_call(self, call: PendingCall, task: Task | None) -> None:
         if self.is_draining:
             return
-        self._started = call.number = self._started + 1
+        self._started += 1
         if self._started > MAX_CALLS:
             self.refuse(f"the flow has made more than {MAX_CALLS:,} calls", "call `graft.restart()` now and then")
         if self._started == WARNING_CALLS and self._position > self._seen:
             self._services.warn(
                 f"the flow has made {WARNING_CALLS:,} of at most {MAX_CALLS:,} calls; see `graft.restart`"
             )
-        call.record = record = self._describe(call, task)
-        self._unrecorded[call.number] = call
-        self._candidates.setdefault((record.name, record.digest), {}).setdefault(record.branch, {})[call.number] = call
+        call.record = self._describe(call, task)
+        self._unrecorded.add(call.record, call, is_timer=call.is_timer)
 
     def _describe(self, call: PendingCall, task: Task | None) -> Call:
         name, identity, sleep_ms = call.spec if call.timer else call.spec.name, "", 0
-        if call.timer or call.spec.duration is not None:
+        if call.is_timer:
             sleep_ms = min(MAX_DURATION_MS, max(0, math.ceil(round(call.stored["seconds"] * 1000, 3))))
             call.stored = {"until": self.now + sleep_ms / 1000}
             data, summary = b"%d" % sleep_ms, f"{sleep_ms / 1000:g}"
@@ -476,6 +489,7 @@ class Execution(steps.StepLoop):
             call.timer is not None,
             summary[:MAX_SUMMARY].encode(errors="replace").decode(),
             unwinds=unwinding_position(task),
+            python=divergence.PYTHON_VERSION,
         )
 
     def cancel_call(self, call: PendingCall) -> None:
@@ -487,16 +501,16 @@ class Execution(steps.StepLoop):
     def _match(self, entry: PageEntry) -> None:
         recorded = entry.call
         assert recorded is not None
-        branches = self._candidates.get(identity := (recorded.name, recorded.digest))
-        if not branches:
-            raise self._diverged(f"it called {describe_call(recorded)}", self._describe_instead(recorded))
-        branch = recorded.branch if recorded.branch in branches else next(iter(branches))
-        call = branches[branch].pop(next(iter(branches[branch])))
-        if not branches[branch]:
-            del branches[branch]
-        if not branches:
-            del self._candidates[identity]
-        del self._unrecorded[call.number]
+        self._pythons.add(recorded.python)
+        call = self._unrecorded.take(recorded)
+        if call is None:
+            raise self._unmatched(recorded, entry.details)
+        assert call.record is not None
+        if recorded.sleep_ms != call.record.sleep_ms:
+            # The engine's timer has the recorded length, so the flow's clock must follow that one.
+            call.stored["until"] += (recorded.sleep_ms - call.record.sleep_ms) / 1000
+            call.replayed_ms = call.record.sleep_ms
+            call.record = recorded
         call.ordinal, call.path, self._recorded[entry.ordinal] = entry.ordinal, entry.path, call
         call.stored = {"until": call.stored["until"]} if not recorded.template else {}
         self._templates.add(recorded.template)
@@ -529,25 +543,40 @@ class Execution(steps.StepLoop):
 
     # Divergence
 
-    def _diverged(self, recorded: str, replayed: str) -> Diverged:
-        hint = (
-            "an async flow must make the same calls on every replay: move clocks, randomness, files and variables of "
-            "the environment into tasks, and sort sets"
-        )
-        return Diverged(f"the flow does not match its history: earlier, {recorded}; now, {replayed}", hint=hint)
+    def _diverged(self, recorded: str, replayed: str, difference: str = "") -> Diverged:
+        return divergence.diverged(recorded, replayed, difference, self._pythons)
 
-    def _describe_instead(self, recorded: Call | None = None) -> str:
-        calls = [call for call in self._unrecorded.values() if call.record is not None]
-        alike = [call for call in calls if recorded and call.record and call.record.name == recorded.name]
-        if calls:
-            return f"it calls {(alike or calls)[0].describe()}"
+    def _unmatched(self, recorded: Call, details: CallDetails | None) -> Diverged:
+        """Return the error for a recorded call that the function has not made."""
+        earlier = f"it called {describe_call(recorded)}"
+        call = self._unrecorded.closest(recorded)
+        if call is None or call.record is None:
+            return self._diverged(earlier, self._describe_instead())
+        is_comparable = call.record.name == recorded.name and bool(recorded.template) and not call.is_timer
+        difference = self._difference(call, details) if is_comparable and details is not None else ""
+        error = self._diverged(earlier, f"it calls {call.describe()}", difference)
+        error.needs_details = is_comparable and details is None
+        return error
+
+    def _difference(self, call: PendingCall, details: CallDetails) -> str:
+        """Describe the first difference between a call and a recorded one, or return "" if it cannot be seen."""
+        if difference := divergence.describe_arguments(self._services.load(details.arguments), call.stored):
+            return difference
+        try:
+            return divergence.describe_templates(details.template.encode(), self._services.template(call.spec))
+        except GraftError:  # The new call is invalid, which matters less than the divergence.
+            return ""
+
+    def _describe_instead(self) -> str:
+        if (first := next(iter(self._unrecorded), None)) is not None:
+            return f"it calls {first.describe()}"
         if not self._ended_at:
             return f"it waits at {self._waiting_lines()}"
         error = self._final_report().error
         return "it has returned" if error is None else f"it has raised {type(error).__name__}: {error}"
 
     def _check_nothing_is_new(self) -> None:
-        first = next(iter(self._unrecorded.values()), None)
+        first = next(iter(self._unrecorded), None)
         is_early_call = first is not None and first.record is not None and first.record.cause <= self._seen
         for ordinal, position in self._cancels.items():
             if position <= self._seen:
@@ -558,6 +587,12 @@ class Execution(steps.StepLoop):
             past = "it made no further call there" if waiting is None else f"it waited for {waiting.describe()}"
             raise self._diverged(past, self._describe_instead())
 
+    def _check_sleeps_are_unchanged(self) -> None:
+        """Refuse an upgrade that changes the length of a sleep in progress, since the recorded length would stay."""
+        for call in self._recorded.values():
+            if call.replayed_ms is not None and not call.cancelled_at:
+                raise self._diverged(f"it called {call.describe()}", f"it sleeps for {call.replayed_ms / 1000:g} s")
+
     # Suspension
 
     def _suspension(self, seen: int) -> Activation:
@@ -565,14 +600,14 @@ class Execution(steps.StepLoop):
         published, replies = self._outbox.up_to(seen)
         size = sum(map(len, published.values())) + sum(len(reply.value) + len(reply.id) for reply in replies)
         calls, templates = list[NewCall](), dict[int, msgspec.Raw]()
-        for call in self._unrecorded.values():
+        for call in self._unrecorded:
             assert call.record is not None
             if call.record.cause > seen:
                 break
             if len(calls) == MAX_BATCH or size > MAX_BATCH_BYTES:
                 seen = call.record.cause - 1
                 break
-            if call.timer or call.spec.duration is not None:
+            if call.is_timer:
                 calls.append(NewCall(call.record, cancelled_at=call.cancelled_at))
                 continue
             try:
@@ -595,7 +630,7 @@ class Execution(steps.StepLoop):
         return msgspec.structs.replace(activation, **self._outbox.up_to(seen)._asdict())
 
     def _waiting_lines(self) -> str:
-        calls = islice((call for calls in (self._recorded, self._unrecorded) for call in calls.values()), 50)
+        calls = islice(chain(self._recorded.values(), self._unrecorded), 50)
         lines = [call.line for call in calls if not call.cancelled_at and (call.timer is None or call.spec == "sleep")]
         lines = lines or [
             line for task in islice(self.tasks.values(), 50) if (line := suspended_line(task.get_coro()) or task.line)

@@ -71,7 +71,6 @@ class PendingCall:
     stored: dict[str, Any]  # its arguments, until it is recorded
     line: str
     record: Call | None = None
-    number: int = 0  # in the order of starting
     ordinal: int = 0  # once it is recorded
     path: str = ""
     cancelled_at: int = 0
@@ -80,6 +79,12 @@ class PendingCall:
     task: Task | None = None  # that has set the timer
     nursery: str = ""
     after: tuple[int, ...] = ()
+    replayed_ms: int | None = None  # the length that this replay gave a sleep, if that is not the recorded one
+
+    @property
+    def is_timer(self) -> bool:
+        """True for a plain sleep or a timer of the loop, which need no template."""
+        return self.timer is not None or self.spec.duration is not None
 
     def locate(self, task: Task | None) -> None:
         """Note where in the graph a task makes the call."""

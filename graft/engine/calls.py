@@ -236,7 +236,8 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     """
     journal, call = s.journal_of(scope), new.call
     if s.meta.rules < 10:
-        call = replace(call, unwinds=None)  # An older member drops the field, and all members must retry alike.
+        # An older member drops these fields, and all members must retry alike.
+        call = replace(call, unwinds=None, python=0)
     namesakes = removed.get(call.name, [])
     ordinal = next((ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest), journal.end)
     if ordinal == journal.end:

@@ -117,6 +117,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # The position of the event that led to the exception which its branch was handling, or `RAISED_BY_FLOW`. It is 0
     # if there was no exception, and None if the call was recorded before cluster version 13.
     unwinds: Number | None = None
+    python: Number = 0  # the version that made it, such as 311 for 3.11; 0 before cluster version 13
 
     @property
     def is_timeout(self) -> bool:
@@ -168,6 +169,13 @@ class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
     remaining_ms: int | None  # of the wait's timeout
 
 
+class CallDetails(msgspec.Struct, frozen=True, array_like=True):
+    """What a recorded call was given, from which a replay that has diverged describes the difference."""
+
+    arguments: dict[str, Any]  # stored values
+    template: str
+
+
 class PageEntry(msgspec.Struct, array_like=True):
     """An entry of the journal, with the data that it refers to."""
 
@@ -183,6 +191,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
     request_id: str = ""  # of the answer that a wait for a request has received
     signal: ReceivedSignal | None = None  # set if a signal has ended the call
+    details: CallDetails | None = None  # see `JournalPage.offers_details`
 
 
 class JournalPage(msgspec.Struct):
@@ -196,6 +205,8 @@ class JournalPage(msgspec.Struct):
     seed: int = 0  # 0 until an activation has chosen it
     is_rewound: bool = False  # a retry removed calls, which the function is expected to make again
     identity: str = ""  # tells this journal from others with the same epoch
+    offers_details: bool = False  # if an activation requests a page that starts with a call, that entry has `details`
+    is_trial: bool = False  # the replay checks an upgrade, so a change that would have no effect is a divergence too
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

@@ -34,6 +34,7 @@ class Decoder:
         self._classes: dict[str, type] = {}
         self._store_error: Exception | None = None
         self.history_version = HISTORY_VERSION  # older for the function of an async flow with an older history
+        self.on_restored: Callable[[Any, Any], None] | None = None  # gets each value that had a tag, and that tag
         self.task_classes: Callable[[str], Iterable[type]] = lambda _: ()  # loads a by-value task; workers only
 
     def prefer(self, classes: Iterable[type]) -> None:
@@ -51,7 +52,7 @@ class Decoder:
         if is_hint(body):
             return self.decode(json_form(stored))
         try:
-            return view(stored) if body["codec"] == "float" else self._restore(body)
+            value = view(stored) if body["codec"] == "float" else self._restore(body)
         except ModuleNotFoundError as error:
             hint = f"install `{str(error.name).partition('.')[0]}` in the environment of {sys.executable}"
             raise CodecError(f"cannot restore {describe(body)}: {error}", hint=hint) from None
@@ -59,6 +60,9 @@ class Decoder:
             if isinstance(error, GraftError) or error is self._store_error:
                 raise
             raise CodecError(f"cannot restore {describe(body)}: {error}") from error
+        if self.on_restored is not None:
+            self.on_restored(value, stored)
+        return value
 
     def _restore(self, body: Body) -> Any:
         if "module" in body:

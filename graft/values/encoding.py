@@ -28,6 +28,9 @@ JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
 MAX_SUMMARY_CHARS: Final = 120
 _NON_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # in MessagePack
 
+Substitute = Callable[[Any, Any], Any]
+"""A function that gets a value and its tag, and returns the tag to store (`graft.async_flows.received`)."""
+
 
 def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
     """Yield the bodies of the tags that `path` selects in a stored value.
@@ -130,6 +133,7 @@ class Encoder:
         self._codecs: dict[type, Any] = {}
         self._arrays: dict[int, tuple[Any, Any]] = {}  # each tag and its array, by the `id` of the tag's body
         self.history_version = HISTORY_VERSION  # older for the arguments in an older history, which are hashed
+        self.substitute: Substitute = lambda value, tag: tag
         self.is_exact = False  # whether the last value was stored exactly
 
     def encode(self, value: Any) -> Any:
@@ -186,7 +190,7 @@ class Encoder:
             if cls is list:
                 return self.items(value)
             if cls is not dict:
-                return self._tagged(value)
+                return self.substitute(value, self._tagged(value))
             if all(type(key) is str for key in value):
                 return wrap(dict(zip(value, map(self.exact, value.values(), value), strict=True)))
             return make_tag(

@@ -39,6 +39,7 @@ from graft.plan.calls import (
     MAX_DEPTH,
     MAX_PUBLISHED_BYTES,
     Activation,
+    CallDetails,
     JournalPage,
     NewCall,
     PageEntry,
@@ -84,13 +85,19 @@ class JournalReader:
         self._values, self._view, self._scope = values, view, scope
         self._size = 0
 
-    def entries(self, journal: Journal, entries: Sequence[Entry], start: int) -> list[PageEntry]:
-        """Return one page of `entries`, which are those of `journal` or a rewound version of them."""
+    def entries(self, journal: Journal, entries: Sequence[Entry], start: int, *, is_requested: bool) -> list[PageEntry]:
+        """Return one page of `entries`, which are those of `journal` or a rewound version of them.
+
+        `is_requested` is true if an activation has asked for this page, possibly to learn the details of a call.
+        """
         page, self._size = list[PageEntry](), 0
         for entry in entries[start : start + MAX_BATCH]:
             page.append(self._entry(journal, entry))
             if self._size > MAX_BATCH_BYTES:
                 break
+        if is_requested and page and page[0].call is not None and page[0].call.template:
+            arguments = self._values.arguments.read(self._scope.run, self._scope.no, page[0].ordinal)
+            page[0].details = CallDetails(arguments, encode(journal.template(page[0].ordinal).plan).decode())
         return page
 
     def _entry(self, journal: Journal, entry: Entry) -> PageEntry:
@@ -168,7 +175,8 @@ class ActivationLookup(Lookup):
         if history is None or journal is None:
             raise AbsentValue("the flow has not started")
         start = min(history.consumed if self._start is None else self._start, history.length)
-        entries = JournalReader(self._values, self._view, scope).entries(journal, journal.entries, start)
+        reader = JournalReader(self._values, self._view, scope)
+        entries = reader.entries(journal, journal.entries, start, is_requested=self._start is not None)
         identity = f"{self._values.run(self._run).started_wall}/{self._failovers}"
         return JournalPage(
             history.epoch,
@@ -179,6 +187,7 @@ class ActivationLookup(Lookup):
             history.seed,
             history.is_rewound,
             identity,
+            offers_details=True,
         )
 
 

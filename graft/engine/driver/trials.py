@@ -49,8 +49,19 @@ async def find_conflict(host: Host, plan: Plan, command: UpgradeRun) -> ErrorRec
         journal, reader = replay.journal, JournalReader(host.values, host.view, scope)
         length, identity = len(journal.entries), f"trial/{token}"
         while True:
-            entries = reader.entries(journal, journal.entries, start)
-            page = JournalPage(0, start, length, entries, history.seen, history.seed, history.is_rewound, identity)
+            entries = reader.entries(journal, journal.entries, start, is_requested=start > 0)
+            page = JournalPage(
+                0,
+                start,
+                length,
+                entries,
+                history.seen,
+                history.seed,
+                history.is_rewound,
+                identity,
+                offers_details=True,
+                is_trial=True,
+            )
             lookup = _TrialLookup(host.values, scope, replay.graph.body[-1], page, params)
             block, base = replay.graph.block, command.base or run.base
             outcome = await host.try_attempt(host.orchestrator.assigner.trial(scope, block, plan, base, lookup, token))

@@ -18,7 +18,8 @@ import msgspec
 from attrs import Factory, define
 
 import graft.flow_runtime as flow_runtime
-from graft.async_flows.execution import Diverged, Report
+from graft.async_flows.divergence import Diverged
+from graft.async_flows.execution import Report
 from graft.async_flows.steps import describe_call
 from graft.expressions import ProgramCache
 from graft.plan import Node
@@ -74,7 +75,7 @@ class History:
 
     def whole_page(self) -> JournalPage:
         entries = _decode_entries(b"[%s]" % b",".join(self.entries))
-        return msgspec.structs.replace(self.page, entries=entries, length=len(entries))
+        return msgspec.structs.replace(self.page, entries=entries, length=len(entries), offers_details=False)
 
 
 class SimulatedHost(FlowHost):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, BinaryIO, cast
 
 from graft.plan.spilled import blob_reference
@@ -32,3 +33,31 @@ class BlobPayloads:
     def write(self, data: bytes) -> str:
         """Store a blob, and return its hash."""
         return self._blobs.put([data]).sha256
+
+
+class DiscardedPayloads:
+    """A `PayloadStore` that stores nothing, but returns the references that `BlobPayloads` would."""
+
+    def create(self) -> BinaryIO:
+        return cast("BinaryIO", _HashingWriter())
+
+    def commit(self, file: BinaryIO) -> Any:
+        writer = cast("_HashingWriter", file)
+        return blob_reference(writer.digest.hexdigest(), writer.size)
+
+    def open(self, reference: Any) -> BinaryIO:
+        raise FileNotFoundError("the payload was discarded")
+
+
+class _HashingWriter:
+    def __init__(self) -> None:
+        self.digest = hashlib.sha256()
+        self.size = 0
+
+    def write(self, chunk: bytes) -> int:
+        self.digest.update(chunk)
+        self.size += len(chunk)
+        return len(chunk)
+
+    def close(self) -> None:
+        """Do nothing, since no file is open."""

@@ -25,15 +25,18 @@ import msgspec
 import trio
 
 import graft.flow_runtime as flow_runtime
+from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
-from graft.async_flows.execution import Diverged, Execution, Report
+from graft.async_flows.execution import Execution, Report
 from graft.errors import StorageError, UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encode_activation, is_function
 from graft.plan.spilled import INLINE_BYTES, spill_fields
+from graft.storage.blobs.payloads import DiscardedPayloads
 from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
-from graft.values import CodecError, Decoder
+from graft.values import CodecError, Decoder, Encoder
+from graft.values.encoding import Substitute
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import NO_LOG
 from graft.worker.failures import AttemptLost, StepFailure
@@ -169,8 +172,16 @@ class FlowHost:
     def has_secret(self, data: bytes) -> bool:
         return self._attempt.redact_result(data) != data
 
-    def encode(self, value: Any, allows_pickle: bool) -> Any:
-        return encode_argument(self._attempt, value, self.execution.history_version, self.warn, pickle=allows_pickle)
+    def encode(self, value: Any, allows_pickle: bool, substitute: Substitute | None = None) -> Any:
+        version = self.execution.history_version
+        return encode_argument(self._attempt, value, version, self.warn, substitute, pickle=allows_pickle)
+
+    def encode_and_discard(self, value: Any, substitute: Substitute) -> None:
+        store = None if self._attempt.payloads is None else DiscardedPayloads()
+        encoder = Encoder(store, pickle=self.execution.allows_pickle)
+        encoder.history_version = self.execution.history_version
+        encoder.substitute = substitute
+        encoder.exact(value)
 
     def pack(self, table: dict[str, Any]) -> bytes:
         attempt = self._attempt
@@ -378,6 +389,7 @@ def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFai
     host.execution.abort(Stuck())
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(host.thread_id), ctypes.py_object(Stuck))
     hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"
+    hint += "; steps start only once every branch waits, so do not poll them with `asyncio.sleep(0)`"
     return StepFailure("replay", f"the flow ran for {limit:g} s without awaiting a step", f"{stack}\n{hint}")
 
 

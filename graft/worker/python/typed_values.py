@@ -22,7 +22,7 @@ from graft.usercode.by_value.run_copies import copy_for_run
 from graft.usercode.importer import import_module
 from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
-from graft.values.encoding import JSON_SCALARS
+from graft.values.encoding import JSON_SCALARS, Substitute
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
 from graft.worker.failures import StepFailure
@@ -154,13 +154,20 @@ def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:
 
 
 def encode_argument(
-    attempt: RunningAttempt, value: Any, history_version: int, warn: Callable[[str], None], *, pickle: bool
+    attempt: RunningAttempt,
+    value: Any,
+    history_version: int,
+    warn: Callable[[str], None],
+    substitute: Substitute | None,
+    *,
+    pickle: bool,
 ) -> Any:
     """Return the stored form of an argument that an async flow passes to a step. Raises CodecError."""
     if type(value) in JSON_SCALARS:
         return value
     encoder = make_encoder(attempt, pickle=pickle)
     encoder.history_version = history_version
+    encoder.substitute = substitute or encoder.substitute
     return exact_value(value, lambda: encoder)
 
 

@@ -1,0 +1,208 @@
+"""Which calls a replay recognizes, and what it reports about one that it does not."""
+
+import asyncio
+import dataclasses
+import itertools
+import random
+import sys
+import uuid
+
+import pydantic
+import pytest
+
+import graft
+from graft import flow, shell, signal, sleep, task
+from graft.async_flows import divergence
+from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
+from tests.async_flows.tasks import echo
+
+# ruff: noqa: F811
+
+
+async def parked_error(site, main, **params):
+    await site.start(main, **params)
+    await site.reach("go")
+    await site.crash()
+    probe.values["is_replay"] = True
+    await site.runs.signal("r", "go")
+    return (await site.reach("flow", reason="gave up")).error
+
+
+# Results that are passed on
+
+
+class Model:
+    """An object whose pickle differs each time it is loaded, as it does between processes if it holds a set."""
+
+    loads = itertools.count()
+
+    def __init__(self, weight, padding):
+        self.weight, self.padding = weight, b"." * padding
+
+    def __setstate__(self, state):
+        vars(self).update(state, cache=next(self.loads))
+
+
+@task(pickle=True)
+def train(weight, padding=0):
+    return Model(weight, padding), {"score": 1}
+
+
+@task(pickle=True)
+def predict(models):
+    return [model.weight for model in models]
+
+
+@flow
+async def training(padding: int):
+    (first, _), (second, _) = await train(1, padding), await train(2, padding)
+    weights = await predict([first, second]), await predict([second])
+    await signal("go")
+    return weights
+
+
+@pytest.mark.parametrize("padding", [0, 100_000], ids=["inline", "blob"])
+async def test_a_pickle_that_is_passed_on_matches_however_it_encodes(local, eviction, padding):
+    await local.start(training, padding=padding)
+    await local.reach("go")
+    await local.crash()
+    await local.runs.signal("r", "go")
+    assert await local.result() == ([1, 2], [2])
+
+
+@flow
+async def tuning():
+    model, _ = await train(1)
+    model.weight = 5
+    return await predict([model])
+
+
+async def test_a_result_that_the_flow_has_changed_is_passed_with_the_change(local):
+    assert await local.run(tuning) == [5]
+
+
+@flow
+async def exchanging():
+    (first, _), (second, _) = await train(1), await train(2)
+    await predict([second if probe.values.get("is_replay") else first])
+    await signal("go")
+
+
+async def test_another_result_does_not_match(local):
+    assert "`models[0]`, which is" in (await parked_error(local, exchanging)).title
+
+
+class Message(pydantic.BaseModel):
+    text: str
+
+
+@task
+def complete(messages):
+    return [Message(text=f"reply {len(messages)}")]
+
+
+@flow
+async def chat(opening: Message):
+    messages = [opening]
+    for _ in range(2):
+        messages += await complete(messages)
+    await signal("go")
+    return [message.text for message in messages]
+
+
+async def test_results_and_params_match_after_a_library_has_added_a_field(local, monkeypatch):
+    await local.start(chat, opening={"text": "hi"})
+    await local.reach("go")
+    newer = pydantic.create_model("Message", text=str, refusal=(str | None, None), __module__=__name__)
+    monkeypatch.setattr(sys.modules[__name__], "Message", newer)
+    await local.crash()
+    await local.runs.signal("r", "go")
+    assert await local.result() == ["hi", "reply 1", "reply 2"]
+
+
+# Sleeps
+
+
+@flow
+async def jittered(is_asyncio: bool):
+    async def branch(name):
+        await echo(name)
+        await (asyncio.sleep if is_asyncio else sleep)(random.choice([10, 20, 30] if is_asyncio else [0, 10]))
+        return await echo((name, graft.now()))
+
+    return await asyncio.gather(*map(branch, "abcdef"))
+
+
+@pytest.mark.parametrize("is_asyncio", [False, True])
+async def test_a_sleep_keeps_its_recorded_length(local, eviction, is_asyncio):
+    woken = await local.run(jittered, is_asyncio=is_asyncio)
+    assert sorted(call for call in probe.calls if isinstance(call, tuple)) == woken
+
+
+@flow
+async def changing_deadline():
+    with graft.move_on_after(2 if probe.values.get("is_replay") else 1):
+        await sleep(60)
+    await signal("go")
+
+
+async def test_the_length_of_a_deadline_must_match(local):
+    assert "it called deadline(1)" in (await parked_error(local, changing_deadline)).title
+
+
+# The first difference
+
+
+@dataclasses.dataclass
+class Order:
+    address: str
+    id: uuid.UUID
+
+
+LONG = "12 St James's Square, Westminster " * 10
+CHANGES = {
+    "field": (
+        Order(LONG, uuid.UUID(int=1)),
+        Order(LONG, uuid.UUID(int=2)),
+        '`value.id` was "00000000-0000-0000-0000-000000000001", and is now "00000000-0000-0000-0000-000000000002"',
+    ),
+    "text": (LONG + "a", LONG + "b", '`value` was …Square, Westminster a", and is now …Square, Westminster b"'),
+    "item": ({"rows": [LONG]}, {"rows": [LONG, 2]}, "`value.rows[1]` was absent, and is now 2"),
+    "type": ([LONG], (LONG,), "`value` had the type list, and now has tuple"),
+    "number": ([LONG, 1], [LONG, 1.0], "`value[1]` was 1, and is now 1.0"),
+    "spilled": (["x" * (2 << 20), 1], ["x" * (2 << 20), 2], "`value[1]` was 1, and is now 2"),
+}
+
+
+@flow
+async def changing(case: str):
+    is_replay = probe.values.get("is_replay", False)
+    if case == "command":
+        await shell("true", env={"LONG": LONG, "MODE": "new" if is_replay else "old"})
+    else:
+        await echo(CHANGES[case][is_replay])
+    await signal("go")
+
+
+@pytest.mark.parametrize("case", CHANGES)
+async def test_a_divergence_shows_the_first_difference(local, case):
+    error = await parked_error(local, changing, case=case)
+    assert error.title.endswith(CHANGES[case][2])
+
+
+async def test_a_divergence_shows_the_option_of_a_command_that_differs(local):
+    error = await parked_error(local, changing, case="command")
+    assert error.title.endswith('`env` was "old", and is now "new"')
+
+
+async def test_a_divergence_names_a_changed_python_version(local, monkeypatch):
+    monkeypatch.setattr(divergence, "PYTHON_VERSION", 311)
+    await local.start(changing, case="field")
+    await local.reach("go")
+    await local.crash()
+    monkeypatch.setattr(divergence, "PYTHON_VERSION", 312)
+    probe.values["is_replay"] = True
+    await local.runs.signal("r", "go")
+    error = (await local.reach("flow", reason="gave up")).error
+    assert error.title.endswith("it was recorded on Python 3.11, and this is Python 3.12")
+    assert "finish the run on Python 3.11" in error.detail
