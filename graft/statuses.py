@@ -119,6 +119,7 @@ JOB_PREFIX: Final = "job "  # followed by the id and state of an external job
 JOB_NEVER_STARTED: Final = "the job never started"  # prefix of an error's title
 POD_DELETED: Final = "the Pod was deleted while its Job remains"  # in the title of an `executor.failed`
 OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a job and a colon
+WARNING_PREFIX: Final = "warning: "  # in the reason of a step that has succeeded; followed by its first warning
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
 RESOLVED: Final = "resolved by a person"
 REOPENED: Final = "retried by a person"

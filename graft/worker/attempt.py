@@ -20,7 +20,7 @@ from graft.plan.error_types import UNUSABLE_RESULT, matches
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
-from graft.statuses import OutcomeStatus
+from graft.statuses import WARNING_PREFIX, OutcomeStatus
 from graft.values.json_data import encode_json
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.chunks import Emitter
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 
 EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
+MAX_WARNING_CHARS = 600
 NO_STREAM = "`ctx.emit` has no effect on an external executor, in a simulation, or before cluster version 12"
 _DENIED = re.compile(
     "permission(?!error)|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE
@@ -96,6 +97,7 @@ class RunningAttempt:
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
+        self._warning = ""  # the first
         self._files: StepFiles | None = None
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
@@ -199,6 +201,11 @@ class RunningAttempt:
         elif not self._has_discarded_chunks:
             self._has_discarded_chunks = True
             self.log.note(f"warning: {NO_STREAM}")
+
+    def warn(self, text: str) -> None:
+        """Write a warning to the log. If the step succeeds, its first one also appears in the run's summary."""
+        self.log.note(WARNING_PREFIX + text)
+        self._warning = self._warning or self.redact(text)[:MAX_WARNING_CHARS]
 
     # Timeout
 
@@ -340,7 +347,9 @@ class RunningAttempt:
         return data if len(data) <= INLINE_BYTES else None
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
-        """Add the attempt's artifacts, and a note on ignored files, to `outcome`."""
+        """Add the attempt's artifacts, and its warning or a note on ignored files, to `outcome`."""
+        if self._warning and outcome.status == "succeeded" and not outcome.source:
+            outcome = replace(outcome, source=WARNING_PREFIX + self._warning)
         if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         artifacts = None if self._files is None else self._files.artifacts

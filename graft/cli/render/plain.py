@@ -22,7 +22,16 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.statuses import AWAITING, BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
+from graft.statuses import (
+    AWAITING,
+    BETWEEN_ITERATIONS,
+    CANCELLED_BY_FLOW,
+    EXPIRED,
+    FINAL,
+    NOTHING_TO_UNDO,
+    RESTARTED,
+    WARNING_PREFIX,
+)
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepProgress
@@ -93,7 +102,8 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
         spans.append((f" after attempt {event.attempt}", "dim"))
     elif event.attempt > 1 and what in FINAL and event.path:
         spans.append((f" (attempt {event.attempt})", "dim"))
-    if event.reason:
+    # The summary shows the warnings of steps, but it does not read the items of a wide map.
+    if event.reason and ("[" in event.path or not event.reason.startswith(WARNING_PREFIX)):
         spans.append((f": {display_reason(event.reason)}", ""))
     return spans
 

@@ -33,7 +33,7 @@ from graft.plan.calls import REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
-from graft.statuses import ANSWERS, APPROVAL, BAD, DEADLINE, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL
+from graft.statuses import ANSWERS, APPROVAL, BAD, DEADLINE, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL, WARNING_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -55,6 +55,18 @@ async def fetch_log_tails(source: RunReader, view: RunView, verbosity: Verbosity
         with suppress(GraftError, OSError):
             tails[error] = await failed_attempt_tail(source, view, next(error.origins()), _tail_lines(verbosity))
     return tails
+
+
+def _step_warnings(view: RunView) -> list[str]:
+    """Return the distinct warnings of a run's steps, each with the first step that has it."""
+    paths: dict[str, str] = {}
+    for step in walk_steps(view.steps):
+        if step.status == "succeeded" and step.reason.startswith(WARNING_PREFIX):
+            paths.setdefault(step.reason.removeprefix(WARNING_PREFIX), step.path)
+    warnings = [plain_text(f"{path}: {text}") for text, path in paths.items()]
+    if len(warnings) > MAX_NAMED:
+        warnings[MAX_NAMED:] = [f"{len(warnings) - MAX_NAMED} more are in the logs"]
+    return warnings
 
 
 def _tail_lines(verbosity: Verbosity) -> int:
@@ -79,6 +91,8 @@ def print_summary(
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
     if view.signal_warning:
         note(paint(f"  warning: {view.signal_warning}", "yellow"))
+    for warning in _step_warnings(view):
+        note(paint(f"  warning: {warning}", "yellow"))
     if undone := undone_steps(view.steps):
         note(paint(f"  undone: {join_names(undone)}", "dim"))
     if code in (exit_codes.WAITING, exit_codes.UNCERTAIN):
