@@ -255,7 +255,10 @@ class NotReady(Rejected):
         super().__init__(message, reason="not_ready", hint=hint)
 
 
-FREE_SPACE_HINT = "free up space with `graft prune --older-than 7d` or `graft rm RUN`; existing data is unaffected"
+FREE_SPACE_HINT = (
+    "free up space with `graft prune --older-than 7d`, or `graft cancel RUN` and `graft rm RUN`; "
+    "if the disk itself is full, delete other files there or enlarge it; existing data is unaffected"
+)
 
 
 class NoRoom(Rejected):

@@ -35,7 +35,7 @@ DISK_THRESHOLDS: Final = ((Level.PAUSING, 4 << 20), (Level.REFUSING, 16 << 20), 
 
 
 def level_of(usage: Usage) -> Level:
-    return max(_quota_level(usage), _disk_level(usage))
+    return max(_quota_level(usage), disk_level(usage))
 
 
 def _quota_level(usage: Usage) -> Level:
@@ -44,14 +44,14 @@ def _quota_level(usage: Usage) -> Level:
     )
 
 
-def _disk_level(usage: Usage) -> Level:
+def disk_level(usage: Usage) -> Level:
     free = usage.free_bytes
     return next((level for level, limit in DISK_THRESHOLDS if free is not None and free <= limit), Level.FREE)
 
 
 def describe(usage: Usage) -> str:
     """Describe the tighter limit: quota usage or free disk space."""
-    if _disk_level(usage) > _quota_level(usage):
+    if disk_level(usage) > _quota_level(usage):
         assert usage.free_bytes is not None
         return f"its disk has {mebibytes(usage.free_bytes)} left"
     return f"{mebibytes(usage.used_bytes)} of its quota of {mebibytes(usage.quota_bytes)} are used"

@@ -220,7 +220,8 @@ async def test_full_standby_does_not_block_runs(tmp_path, monkeypatch):
         a, b = cluster["a"], await add_standby(cluster)
         full = store_space.SpaceReport(store_space.Level.PAUSING, "no space")
         monkeypatch.setattr(b.member.space, "_report", lambda usage: full)
-        assert await until(a.member.space.warnings) == ("the store of b is full: no space",)
+        (warning,) = await until(a.member.space.warnings)
+        assert warning.startswith("the store of b is full: no space; the other members continue")
         await make_file(cluster, a)
 
 

@@ -12,11 +12,13 @@ from typing import Any
 import pytest
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
 from graft.api.starts import Start
 from graft.engine.commands import PauseRun
+from graft.engine.records import Scope
 from graft.errors import NoRoom, StoreFull
-from graft.interfaces import WriteBatch
+from graft.interfaces import Usage, WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.platform.system import SystemClock
 from graft.raft import Configuration
@@ -63,6 +65,22 @@ for_each = "${ range(60) }"
 max_parallel = 1
 python = "roomsteps:large"
 with = { n = 60_000, path = "${ item == 40 and params.path or '/' }" }
+"""
+SPREAD = "".join(f"[nodes.step{n}]\npython = 'roomsteps:gate'\nwith = {{ path = '/' }}\n" for n in range(6))
+CLEANS_UP = """
+[params]
+path = { type = "string" }
+x = { type = "string" }
+[nodes.wait]
+wait = "signal"
+signal = "go"
+[finally.first]
+python = "roomsteps:gate"
+with = { path = "${ params.path }" }
+[finally.second]
+needs = ["first"]
+python = "roomsteps:gate"
+with = { path = "/" }
 """
 
 
@@ -165,24 +183,99 @@ async def test_only_new_work_is_rejected_near_the_quota(base: Path) -> None:
         await cluster.start(FILL, leader, x="z")
 
 
-@pytest.mark.release
-async def test_fullest_member_limits_admission(base: Path) -> None:
-    """A follower with a smaller quota blocks new runs, but still accepts committed entries."""
-    async with small_cluster(base, {"a": 1 << 30, "b": 1 << 30, "c": 1 << 20}) as cluster:
+async def test_a_majority_of_the_live_voters_determines_the_level(base: Path) -> None:
+    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
         leader = await cluster.leader()
-        if leader is cluster["c"]:
-            await leader.member.changes.transfer("a")
-            leader = await cluster.leader()
-        error = await fill(cluster, leader)
-        assert error.message.startswith(("the store of c is nearly full: ", "the store of c is full: "))
+        full, other = (node for node in cluster.running if node is not leader)
+        await cluster.end(leader, await cluster.start(FILL, leader, x="x" * 20_000))
+        await written(cluster)
+        give(full, full.store.usage().used_bytes * 2 // 3)
+        (warning,) = await until(leader.member.space.warnings)
+        assert warning.startswith(f"the store of {full.id} is full: ")
+        assert "new runs are rejected" not in warning
+        assert (await cluster.end(leader, await cluster.start(FILL, leader, x="y"))).status == "succeeded"
+        await other.kill()
+        await until(lambda: leader.member.space.level == Level.PAUSING)
+        with pytest.raises(NoRoom, match=f"the store of {full.id} is full: .*new runs are rejected"):
+            await cluster.start(FILL, leader, x="z")
+
+
+class Disk:
+    """A member's disk, which can run low or reject every write."""
+
+    def __init__(self, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.free_bytes: int | None = None
+        self.rejects_writes = False
+        commit, usage = MemoryStore.commit, MemoryStore.usage
+
+        def checked_commit(store: MemoryStore, batch: WriteBatch, staged: object = None) -> None:
+            if store is node.store and self.rejects_writes:
+                raise StoreFull("no space left for /data")
+            commit(store, batch)
+
+        def measured_usage(store: MemoryStore) -> Usage:
+            return replace(usage(store), free_bytes=self.free_bytes) if store is node.store else usage(store)
+
+        monkeypatch.setattr(MemoryStore, "commit", checked_commit)
+        monkeypatch.setattr(MemoryStore, "usage", measured_usage)
+
+
+@pytest.mark.parametrize("role", ["leader", "executor"])
+async def test_member_that_is_low_on_disk_space_withdraws(
+    base: Path, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
+        full = leader = await cluster.leader()
+        other, third = (node for node in cluster.running if node is not leader)
+        if role == "executor":
+            full = third
+            await leader.member.changes.set_role(full.id, "executor")
+        await until(lambda: len(other.member.host.engine.state.members) == 3)
+        disk, members = Disk(full, monkeypatch), other.member.host.engine.state.members
+        disk.free_bytes = 0
+        await until(lambda: members[full.id].slots == (("*", 0),) and not full.member.host.driver.leads)
+        (warning,) = await until(other.member.space.warnings)
+        assert warning.startswith(f"the store of {full.id} is full: its disk has 0.0 MiB left; the other members")
+        assert f"`graft member rm {full.id}`" in warning
+        view = await cluster.end(other, await cluster.start(SPREAD, other))
+        assert view.status == "succeeded"
+        assert full.id not in {step.member for step in view.steps}
+        disk.free_bytes = None
+        await until(lambda: members[full.id].slots == cluster.slots)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_steps_leave_a_member_that_cannot_write(base: Path, monkeypatch: pytest.MonkeyPatch, role: str) -> None:
+    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
+        leader = await cluster.leader()
+        other, third = (node for node in cluster.running if node is not leader)
+        full = leader if role == "leader" else third
+        await until(lambda: len(other.member.host.engine.state.members) == 3)
         await cluster.settled()
-        assert len(cluster.running) == 3
-        for node in cluster.running:  # every member reports it
-            (warning,) = await until(node.member.space.warnings)
-            assert warning.startswith("the store of c ")
-        give(cluster["c"], 1 << 30)
-        await until(lambda: not leader.member.space.warnings())
-        await cluster.start(FILL, leader, x="z")
+        disk = Disk(full, monkeypatch)
+        disk.rejects_writes = True
+        run_id = await cluster.start(SPREAD, other)  # the cluster has yet to learn that it is full
+        assert (await cluster.end(other, run_id)).status == "succeeded"
+        disk.rejects_writes = False
+        members = other.member.host.engine.state.members
+        await until(lambda: members[full.id].live and members[full.id].slots == cluster.slots)
+        await cluster.settled()
+
+
+async def test_a_run_can_be_cancelled_and_removed_while_the_store_is_full(base: Path) -> None:
+    async with small_cluster(base, {"a": 1 << 30}) as cluster:
+        node = await cluster.leader()
+        runs = node.member.runs
+        run_id = await cluster.start(CLEANS_UP, node, path=str(base / "open"), x="x" * 50_000)
+        await written(cluster)
+        give(node, 45_000)
+        await until(lambda: runs.run_view(run_id).paused == STORE_FULL)
+        await runs.cancel(run_id)
+        for _ in range(2):  # the leader would pause it again at its next poll
+            await node.member.space._polled.wait()
+        (base / "open").touch()
+        assert (await cluster.end(node, run_id)).status == "cancelled"
+        assert await runs.remove([run_id]) == [run_id]
 
 
 async def test_runs_pause_on_a_full_store_and_resume_when_space_is_freed(base: Path) -> None:
@@ -211,7 +304,7 @@ async def test_runs_pause_on_a_full_store_and_resume_when_space_is_freed(base: P
 
 async def test_member_with_a_full_disk_waits_for_space(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It stays up, reports the problem and acknowledges no unwritten entries."""
-    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
+    async with small_cluster(base, {"a": 1 << 30}) as cluster:
         leader = await cluster.leader()
         run_id = await cluster.start(FILL, leader, x="before")
         await cluster.end(leader, run_id)
@@ -237,8 +330,6 @@ async def test_member_with_a_full_disk_waits_for_space(base: Path, monkeypatch: 
         await until(lambda: not leader.member.space.warnings())
         run_id = await cluster.start(FILL, leader, x="after")
         await until(lambda: is_final(leader, run_id))
-        await cluster.settled()
-        assert len(cluster.running) == 3
 
 
 def test_warning_is_immediate_and_recovery_is_debounced() -> None:
@@ -274,8 +365,9 @@ async def test_runs_are_scanned_only_when_some_may_be_paused(autojump_clock: Any
 
     store = MemoryStore(quota_bytes=100)
     host: Any = SimpleNamespace(
-        driver=SimpleNamespace(full=None),
-        engine=SimpleNamespace(state=SimpleNamespace(live_runs=live_runs)),
+        driver=SimpleNamespace(full=None, configuration=Configuration(())),
+        engine=SimpleNamespace(state=SimpleNamespace(live_runs=live_runs, scopes={(1, 0): Scope()})),
+        orchestrator=SimpleNamespace(is_withdrawn=False),
         member="a",
         observers=[],
         propose=propose,

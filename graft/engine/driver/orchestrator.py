@@ -109,6 +109,7 @@ class Orchestrator:
         self.origin = self._origin_prefix + environment.process_tag
         self.member, self.capacity, self._store = environment.member, capacity, environment.store
         self.host_failure = ""  # why this member cannot run steps
+        self.is_withdrawn = False  # its disk is too full for steps (`graft.service.maintenance.store_space`)
         self.engine = Engine(strict=strict)
         self.view = StateView(environment.store, overlay)
         self.values = Values(self.engine, self.view)
@@ -193,12 +194,11 @@ class Orchestrator:
     def registration(self, version: int = CLUSTER_VERSION) -> RegisterMember:
         """Build this member's registration for a cluster of the given version."""
         capacity = self.capacity
+        cannot_report_failure = self.host_failure and version < RegisterMember.field_versions["host_failure"]
         return RegisterMember(
             self.member,
             self.attempts.incarnation,
-            (("*", 0),)
-            if self.host_failure and version < RegisterMember.field_versions["host_failure"]
-            else capacity.slots,
+            (("*", 0),) if self.is_withdrawn or cannot_report_failure else capacity.slots,
             capacity.address,
             tuple(sorted(capacity.labels.items())),
             capacity.node_types,

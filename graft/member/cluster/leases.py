@@ -15,6 +15,9 @@ still assigned to it, which forces it to catch up after a restart or a partition
 
 A grant also carries the leader's lease duration, and the shorter duration applies. Otherwise a member configured with
 a longer lease would keep running attempts that have been reassigned.
+
+A follower whose full disk keeps it behind that index stops renewing. It would never learn of the attempts that are
+assigned to it, or of their cancellation, so they have to move to other members.
 """
 
 from __future__ import annotations
@@ -150,6 +153,8 @@ class Lease:
             self._rejected("no_leader")
         elif leader == self._host.member:
             self._runtime.read_index(partial(self._confirmed_locally, sent, incarnation), patient=self.holds)
+        elif self._host.driver.full is not None and self._host.driver.applied < self._commit:
+            self._rejected("store_full")
         else:
             self._timeout.start(self._times.period)
             self._request_number = self._rpc.request(

@@ -195,7 +195,8 @@ class ClusterMember:
             configured = {member.id for member in self.configuration.members}
             for member in sorted(set(host.engine.state.members) - configured):
                 await self._retire(member)
-            if target := self._preference.poll(host.driver.status(), host.engine.state.members, trio.current_time()):
+            target = self._preference.poll(host.driver.status(), host.engine.state.members, trio.current_time())
+            if target and not self.space.is_short(target):
                 with suppress(Rejected):  # retried after a backoff
                     await host.driver.transfer_leadership(target)
             await trio.sleep(BOOTSTRAP_SECONDS if is_founding else REMOVAL_CHECK_SECONDS)

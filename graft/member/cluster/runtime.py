@@ -15,6 +15,7 @@ from graft.engine import Engine
 from graft.engine.commands import Command, RegisterMember
 from graft.engine.driver.attempts import Attempts
 from graft.engine.driver.observer import MemberObserver
+from graft.errors import StoreFull
 from graft.raft.driver.proposals import ErrorCallback, ResultCallback
 
 
@@ -29,6 +30,8 @@ class RaftLog(Protocol):
     def applied(self) -> int: ...
     @property
     def version(self) -> int: ...
+    @property
+    def full(self) -> StoreFull | None: ...
     @property
     def configuration(self) -> raft.Configuration: ...
     def propose(

@@ -1,9 +1,14 @@
 """Disk space monitoring and admission control.
 
 Each member polls its own store. Past a threshold it logs a warning, compacts its log and notifies the other members, so
-that any of them can report it. The leader acts on the fullest member, since quotas can differ. It first rejects new
-work, before proposing it so that applying a command never depends on a disk, and then pauses active runs. Removing runs
-is always allowed (see `docs/how-to/manage-disk-space.md`).
+that any of them can report it.
+
+A write needs only a majority of the voters, so the emptiest majority determines the cluster's level. As that rises, the
+leader first rejects new work, before proposing it so that applying a command never depends on a disk, and then pauses
+active runs. Cancelling and removing runs is always allowed (see `docs/how-to/manage-disk-space.md`).
+
+A member whose disk is fuller than that *withdraws*: it offers no slots, and hands over its leadership. Once it cannot
+store the log any more, it also lets its lease expire (`graft.member.cluster.leases`).
 """
 
 from __future__ import annotations
@@ -36,7 +41,7 @@ from graft.service.maintenance.blob_collector import referenced_values
 from graft.service.maintenance.retention import IDLE_FACTOR
 from graft.statuses import FINAL, STORE_FULL
 from graft.storage.blobs import BlobDirectory
-from graft.storage.space import Level, describe, level_of
+from graft.storage.space import Level, describe, disk_level, level_of
 
 INTERVAL_SECONDS: Final = 1.0
 MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
@@ -95,7 +100,16 @@ class SpaceReport:
     text: str
 
 
+_FREE: Final = SpaceReport(Level.FREE, "")  # a member with enough space sends no reports
+
 _decode = msgspec.msgpack.Decoder(tuple[int, str]).decode
+
+
+def _minority_hint(member: str) -> str:
+    return (
+        f"the other members continue, so give {member} more disk space or a larger quota, "
+        f"or remove it with `graft member rm {member}`"
+    )
 
 
 class SpaceMonitor:
@@ -132,29 +146,45 @@ class SpaceMonitor:
         known[self._host.member] = self._own
         return known
 
-    def _is_standby(self, member: str) -> bool:
-        peer = self._host.driver.configuration.find(member)
-        return peer is not None and peer.role == "standby"
+    def _limiting(self) -> tuple[str, SpaceReport]:
+        """Return the member that determines the cluster's level: the fullest of the emptiest majority of voters."""
+        host, reports = self._host, self._current_reports()
+        if len(reports) == 1 and not self._own.level:
+            return host.member, self._own
+        voters = [member.id for member in host.driver.configuration.members if member.role == "voter"]
+        available = [voter for voter in voters if voter in reports or self._is_live(voter)] or [host.member]
+        available.sort(key=lambda voter: (reports.get(voter, _FREE).level, voter))
+        member = available[: len(voters) // 2 + 1][-1]
+        return member, reports.get(member, _FREE)
 
-    def _fullest(self) -> tuple[str, SpaceReport]:
-        """Return the report that limits the cluster, which is never another member's if that is a standby."""
-        reports = self._current_reports().items()
-        limiting = (pair for pair in reports if pair[0] == self._host.member or not self._is_standby(pair[0]))
-        return max(limiting, key=lambda pair: (pair[1].level, pair[0]))
+    def _is_live(self, member: str) -> bool:
+        record = self._host.engine.state.members.get(member)
+        return record is None or record.live  # a voter without a record is about to register
+
+    @property
+    def level(self) -> Level:
+        """The level at which the cluster operates."""
+        return Level(self._limiting()[1].level)
+
+    def is_short(self, member: str) -> bool:
+        """Return whether a member has less space than the cluster, and too little for new work."""
+        level = self._current_reports().get(member, _FREE).level
+        return level >= Level.REFUSING and level > self.level
 
     def warnings(self) -> tuple[str, ...]:
-        """Return warnings about the fullest store and those of standbys, if they are low on space."""
-        fullest, _ = self._fullest()
-        return tuple(
-            self._describe(member, report)
-            for member, report in self._current_reports().items()
-            if report.level and (member == fullest or self._is_standby(member))
-        )
+        """Return warnings about the store that limits the cluster, and about those that are fuller."""
+        limiting, limit = self._limiting()
+        warnings = [self._describe(limiting, limit)] if limit.level else []
+        for member, report in sorted(self._current_reports().items()):
+            if report.level > limit.level:
+                hint = f"; {_minority_hint(member)}" if self.is_short(member) else ""
+                warnings.append(self._describe(member, report) + hint)
+        return tuple(warnings)
 
     def _describe(self, member: str, report: SpaceReport) -> str:
         where = "the store" if self._rpc is None else f"the store of {member}"
         full = "full" if report.level == Level.PAUSING else "nearly full"
-        consequence = "" if self._is_standby(member) else _CONSEQUENCES[Level(report.level)]
+        consequence = _CONSEQUENCES[self.level] if report.level == self.level else ""
         return f"{where} is {full}: {report.text}{consequence}"
 
     # Admission control
@@ -168,19 +198,26 @@ class SpaceMonitor:
         if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll
             self._checked_at, self._own = now, self._report(self._values.usage())
             self._log_change()  # compaction may hide the cause of a rejection from the next poll
-        member, report = self._fullest()
+        member, report = self._limiting()
         if report.level < threshold or self._is_existing_work(command):
             return None
         return NoRoom(self._describe(member, report), hint=FREE_SPACE_HINT)
 
     def _is_existing_work(self, command: Any) -> bool:
-        """Return whether the command is a duplicate start, or a retry of a run that is still active."""
+        """Return whether the command is a duplicate start, or continues a run that is still active or is ending."""
+        if isinstance(command, UnpauseRun):
+            return self._is_ending(command.run)
         if isinstance(command, StartRun):
             return self._host.view.get("keys", id_key(command.run_id)) is not None
         if isinstance(command, RetryRun):
             run = self._host.engine.state.runs.get(command.run)
             return run is not None and run.status not in FINAL
         return False
+
+    def _is_ending(self, run: int) -> bool:
+        """Return whether a run has nothing left to do but to clean up, as after a cancellation."""
+        root = self._host.engine.state.scopes.get((run, 0))
+        return root is None or root.status not in ("running", "concluding")
 
     # Every member
 
@@ -194,8 +231,10 @@ class SpaceMonitor:
     async def _poll_forever(self) -> None:
         applied = 0
         while True:
-            self._own = self._report(self._values.usage())
+            usage = self._values.usage()
+            self._own = self._report(usage)
             self._log_change()
+            self._update_withdrawal(usage)
             if self._own.level >= Level.WARNING:
                 self._compact_log()
             if max(self._own.level, self._sent_level) >= Level.WARNING:  # includes one report after recovery
@@ -220,6 +259,16 @@ class SpaceMonitor:
             text = f"the store has free space again: {self._own.text}"
         for observer in self._host.observers:
             observer.space_changed(text, is_short=level > Level.FREE)
+
+    def _update_withdrawal(self, usage: Usage) -> None:
+        """Offer no slots while this member's disk is too full for steps, and the cluster can do without it."""
+        host = self._host
+        is_disk_full = host.driver.full is not None or disk_level(usage) >= Level.REFUSING
+        is_withdrawn = is_disk_full and self.is_short(host.member)
+        if is_withdrawn != host.orchestrator.is_withdrawn:
+            host.orchestrator.is_withdrawn = is_withdrawn
+            if host.member in host.engine.state.members:  # otherwise its first registration is yet to come
+                host.submitter.submit(host.registration())  # the lease repeats it if necessary
 
     def _compact_log(self) -> None:
         """Compact the log. Followers that lag further will need a snapshot."""
@@ -253,7 +302,9 @@ class SpaceMonitor:
         """
         may_be_paused = True
         while True:
-            level = self._fullest()[1].level
+            level = self.level
+            if self._host.orchestrator.is_withdrawn:
+                await self._hand_over()
             if level >= Level.PAUSING:
                 may_be_paused = True
                 await self._pause_runs()
@@ -262,11 +313,29 @@ class SpaceMonitor:
                 may_be_paused = False
             await self._polled.wait()
 
+    async def _hand_over(self) -> None:
+        """Transfer leadership to the most current voter that has space. Raises Rejected."""
+        driver = self._host.driver
+        voters = {member.id for member in driver.configuration.members if member.role == "voter"}
+        candidates = [
+            follower
+            for follower in driver.status().followers
+            if follower.id in voters and self._is_live(follower.id) and not self.is_short(follower.id)
+        ]
+        if candidates:
+            target = max(candidates, key=lambda follower: (follower.match, -follower.heard_seconds))
+            await driver.transfer_leadership(target.id)
+
     async def _pause_runs(self) -> None:
-        for run in self._host.engine.state.live_runs():
-            if not run.paused:
+        """Pause the active runs, except those that are ending: only a finished run can be removed."""
+        host = self._host
+        for run in host.engine.state.live_runs():
+            is_ending = self._is_ending(run.no)
+            if not run.paused and not is_ending:
                 self._paused.add(run.no)
-                await self._host.propose(PauseRun(run.no, STORE_FULL, **self._host.stamp()))
+                await host.propose(PauseRun(run.no, STORE_FULL, **host.stamp()))
+            elif run.paused == STORE_FULL and run.no in self._paused and is_ending:  # the pause overtook a cancellation
+                await host.propose(UnpauseRun(run.no, run.paused_at, **host.stamp()))
 
     async def _resume_runs(self) -> None:
         """Resume the runs paused for space. An embedded engine leaves those paused by an earlier process."""

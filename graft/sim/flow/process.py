@@ -61,6 +61,7 @@ class _ReplicaLog:
     """A `graft.member.cluster.runtime.RaftLog` over a bare replica."""
 
     version = CLUSTER_VERSION
+    full = None  # its store has no limit
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
