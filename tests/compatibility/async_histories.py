@@ -12,7 +12,6 @@ also lets the release finish the runs, which must give the results in `EXPECTED`
 
 import fcntl
 import json
-import lzma
 import os
 import shutil
 import subprocess
@@ -25,10 +24,11 @@ from pathlib import Path
 
 import trio
 
+from tests.compatibility.make_fixture import pack
 from tests.compatibility.releases import FIXTURES, check_out, open_mixed_fleet
 
 RELEASE = "9f098a2d"
-ARCHIVE = FIXTURES / f"{RELEASE}-async.tar.xz"
+FIXTURE = f"{RELEASE}-async"
 DIRECTORY = Path("/tmp/graft-async-fixture")
 PROJECT = DIRECTORY / "project"
 LIBRARIES = ("numpy", "pandas", "polars", "pyarrow")
@@ -129,7 +129,7 @@ def _remove_directory():
 
 def unpack():
     """Unpack the archive, edit the project as its author might have since, and return the recorded versions."""
-    with tarfile.open(ARCHIVE) as archive:
+    with tarfile.open(FIXTURES / f"{FIXTURE}.tar.xz") as archive:
         archive.extractall(DIRECTORY, filter="data")
     (PROJECT / "edition.py").write_text('EDITION = "edited"\n')
     return json.loads((DIRECTORY / "versions.json").read_text())
@@ -173,15 +173,7 @@ def record(program):
     (DIRECTORY / "versions.json").write_text(json.dumps(installed_versions()))
     trio.run(start_deployed, program)
     drive(program, "start", EXPECTED)
-
-    def anonymize(entry):
-        if entry.name.endswith("__pycache__"):
-            return None
-        return entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
-
-    with tarfile.open(ARCHIVE, "w:xz", preset=lzma.PRESET_EXTREME | 6) as archive:
-        for name in ("project", "data", "versions.json"):
-            archive.add(DIRECTORY / name, name, filter=anonymize)
+    pack(FIXTURE, DIRECTORY, ["project", "data", "versions.json"])
 
 
 def main():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.releases import ENCRYPTED, FIRST, KEY, KEY_VARIABLE, PREVIOUS, SECOND, STORED, check_out
+from tests.compatibility.releases import ENCRYPTED, FIRST, KEY, KEY_VARIABLE, PREVIOUS, SECOND, STORED, THIRD, check_out
 
 
 @pytest.fixture(params=STORED)
@@ -21,6 +21,11 @@ def first(tmp_path_factory):
 @pytest.fixture(scope="session")
 def second(tmp_path_factory):
     return check_out(SECOND, tmp_path_factory.mktemp("second"))
+
+
+@pytest.fixture(scope="session")
+def third(tmp_path_factory):
+    return check_out(THIRD, tmp_path_factory.mktemp("third"))
 
 
 @pytest.fixture(scope="session")

@@ -121,14 +121,21 @@ async def record_cluster(release, graft):
         call(graft, "backup", "backup", *fleet.flags())
 
 
-def pack(release):
-    for lock in Path().rglob("lock"):
+def pack(fixture, directory, names):
+    """Archive the entries `names` of a directory, without what identifies this machine."""
+    for lock in directory.rglob("lock"):
         before = lock.stat()
         lock.write_text(json.dumps(json.loads(lock.read_text()) | {"host": "fixture", "boot": "fixture"}))
         os.utime(lock, ns=(before.st_atime_ns, before.st_mtime_ns))
-    with tarfile.open(FIXTURES / f"{release}.tar.xz", "w:xz", preset=lzma.PRESET_EXTREME | 6) as archive:
-        for name in ("standalone", "data", "backup", "outputs.json"):
-            archive.add(name, filter=lambda entry: entry.replace(uid=0, gid=0, uname="", gname="", deep=False))
+    with tarfile.open(FIXTURES / f"{fixture}.tar.xz", "w:xz", preset=lzma.PRESET_EXTREME | 6) as archive:
+        for name in names:
+            archive.add(directory / name, name, filter=_anonymize)
+
+
+def _anonymize(entry):
+    if entry.name.endswith("__pycache__"):
+        return None
+    return entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
 
 def main(release, executable):
@@ -143,7 +150,7 @@ def main(release, executable):
             trio.run(record_cluster, release, graft)
         finally:
             FLOW_FILE.unlink()
-        pack(release)
+        pack(release, Path(), ["standalone", "data", "backup", "outputs.json"])
 
 
 if __name__ == "__main__":

@@ -13,9 +13,12 @@ import pytest
 
 from tests.chaos.fleet import ROOT, Fleet
 
-FIRST, SECOND, PREVIOUS = "3d910dd", "90d14b7c", "316e125c"
-RELEASES = (FIRST, SECOND, PREVIOUS)
-ENCRYPTED = f"{PREVIOUS}-encrypted"
+FIRST = "3d910dd"
+SECOND = "90d14b7c"
+THIRD = "316e125c"  # 0.2.0
+PREVIOUS = "9f098a2d"  # 0.3.0
+RELEASES = (FIRST, SECOND, THIRD, PREVIOUS)
+ENCRYPTED = f"{THIRD}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"
 FIXTURES = Path(__file__).parent / "fixtures"
