@@ -11,15 +11,15 @@ A step's result is an envelope around pydantic-ai's JSON. Any other value has co
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from copy import copy
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import graft
 import graft.flow_runtime as flow_runtime
@@ -33,10 +33,14 @@ try:
     from pydantic_ai import durable_exec as durable
     from pydantic_ai.agent import EventStreamHandler
     from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.exceptions import UserError
     from pydantic_ai.models import Model
     from pydantic_ai.tools import AgentDepsT
 except ImportError as error:
     raise ImportError("`graft.pydantic_ai` needs its extra: pip install 'graft-flow[pydantic-ai]'") from error
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
 
 __all__ = ["GraftDurability", "step_context"]
 
@@ -45,6 +49,10 @@ _ENVELOPE_KEY: Final = "pydantic_ai"
 _SHARED_OPTIONS: Final = ("retry", "timeout")  # all that apply to the steps around a call, such as listing tools
 _CHUNK_CHARS: Final = 8192  # within the size limit of a chunk, even if all are escaped
 _LIVE_EVENTS: Final = "pydantic_ai.unit_bodies_run_here"  # the variable with which a unit emits directly to its run
+_UNKNOWN_RELEASE: Final = (
+    "with this release of pydantic-ai, a flow that reacts to a tool's `ctx.emit` may not replay; "
+    "upgrade Graft, or install pydantic-ai 2.84"
+)
 
 _context: ContextVar[Context | None] = ContextVar("graft_agent_step", default=None)
 _is_model_step: ContextVar[bool] = ContextVar("graft_agent_model_step", default=False)
@@ -60,6 +68,11 @@ def step_context() -> Context:
         hint = "call it in a tool without `durable=False`, and run the agent in an async flow"
         raise UsageError("`step_context` was called outside a step of an agent", hint=hint)
     return context
+
+
+def _serialization_failure(error: Exception) -> UserError:
+    """Return an error that is not retried, because another attempt would repeat the effect and fail again."""
+    return UserError(f"the result of an agent's step cannot be stored as JSON: {error}")
 
 
 class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
@@ -91,6 +104,7 @@ class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
         durable_unit_noun="step",
         durable_container_noun="flow",
         codec=durable.JSON_CODEC,
+        serialization_failure=_serialization_failure,
         toolset_lifecycles={"function": "enter-always", "mcp": "enter-outside-durable", "dynamic": "enter-never"},
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         tool_config_key=_METADATA_KEY,
@@ -119,6 +133,10 @@ class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
     def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Any]:
         return _Backend(self.name, self._model_options, self._tool_options, self._handles_events)
+
+    def external_event_waiter(self) -> durable.ExternalEventWaiter | None:
+        # In an older history, the wait has raised `UserError`, which the flow may have handled.
+        return _SignalWaiter(self._tool_options) if flow_runtime.running.get().history_version >= 1 else None
 
     def get_default_run_id(self) -> str | None:
         return str(graft.uuid4()) if _in_flow() else None
@@ -165,6 +183,36 @@ class _Executor(InlineExecutor):
 # Steps
 
 
+def _shared_options(options: dict[str, Any]) -> dict[str, Any]:
+    return {key: options[key] for key in _SHARED_OPTIONS if key in options}
+
+
+@contextmanager
+def _agent_step(context: Context) -> Iterator[None]:
+    """Run the body of a step, which is not retried after an error that pydantic-ai declares permanent."""
+    _context.set(context)
+    try:
+        with durable.durable_unit_scope():
+            yield
+    except Exception as error:
+        _current_attempt().is_failure_permanent = durable.is_non_retryable(error)
+        raise
+
+
+def _disable_live_events() -> bool:
+    """Make the events of this step reach the run only with its result. Return False if the variable for it is gone."""
+    variables = [variable for variable in copy_context() if variable.name == _LIVE_EVENTS]
+    for variable in variables:
+        variable.set(None)
+    return bool(variables)
+
+
+def _current_attempt() -> RunningAttempt:
+    step = running_step()
+    assert step is not None, "a closure runs in its step"
+    return cast("RunningAttempt", step.attempt)
+
+
 @dataclass(frozen=True)
 class _Backend(durable.DurableOperationBackend[dict[str, Any]]):
     agent_name: str
@@ -206,7 +254,7 @@ class _Backend(durable.DurableOperationBackend[dict[str, Any]]):
                 name = f"{capability}_{method}"
             case other:
                 name = durable.JournalOperationNamer(self.agent_name).operation_name(other).replace("__", "_")
-        return name, {key: options[key] for key in _SHARED_OPTIONS if key in options}
+        return name, _shared_options(options)
 
 
 class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
@@ -244,14 +292,12 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
 
     async def _execute(self, params: Any, usage: RunUsage | None, context: Context) -> dict[str, Any]:
         """Run one attempt of the step, and return its envelope."""
-        _context.set(context)
         _is_model_step.set(self._is_model)
-        for variable in copy_context():
-            if variable.name == _LIVE_EVENTS:
-                variable.set(None)
+        if not _disable_live_events() and self._is_tool:
+            _current_attempt().warn(_UNKNOWN_RELEASE)
         if usage is not None:
             params = replace(params, ctx=replace(params.ctx, usage=copy(usage)))
-        with durable.durable_unit_scope():
+        with _agent_step(context):
             envelope = {_ENVELOPE_KEY: self._operation.result_codec.dump(await self._operation.handler(params))}
         if usage is not None and params.ctx.usage != usage:  # the tool has run another agent
             envelope["usage"] = durable.JSON_CODEC.dump(RunUsage, params.ctx.usage - usage)
@@ -288,6 +334,32 @@ def _restore_class(error: ModelAPIError) -> None:
         category: Any = type(error)
         with suppress(TypeError):  # an application's own class
             error.__class__ = type(ModelHTTPError.for_category(category, status_code=500, model_name=""))
+
+
+# External events
+
+
+@dataclass(frozen=True)
+class _SignalWaiter(durable.ExternalEventWaiter):
+    """Waits for external events. A resume token is `RUN/SIGNAL`, and the signal's payload is the answer."""
+
+    tool_options: dict[str, Any]
+
+    async def wait(self, name: str, *, ask: Callable[[str], Awaitable[Any]], timeout: timedelta | None) -> Any:
+        signal = f"event-{graft.uuid4().hex}"
+
+        async def send_token(ctx: Context) -> Any:
+            with _agent_step(ctx):
+                return await ask(f"{ctx.run_id}/{signal}")
+
+        answer = await graft.step(f"{name}_ask", send_token, key=signal, **_shared_options(self.tool_options))
+        if answer is not None:
+            return answer
+        options = {} if timeout is None else {"timeout": timeout}
+        try:
+            return await graft.signal(signal, name=name, **options)
+        except graft.StepTimedOut:
+            raise durable.ExternalEventError(f"No answer arrived within {timeout}.") from None
 
 
 # Streaming

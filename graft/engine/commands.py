@@ -197,6 +197,7 @@ class AttemptSettled(Command):
     cost: float | None = None  # of an external job, so never set before cluster version 11
     dependencies: Annotated[KeyParts, Since(12)] = ()  # of the result to cache: see `CachedResult`
     key_digest: Annotated[int, Since(12)] = 0  # of the key and dependencies of a result to or from the cache
+    is_permanent: Annotated[bool, Since(13)] = False  # another attempt cannot fix `error`
 
 
 class AttemptId(NamedTuple):

@@ -635,6 +635,8 @@ def renew(s: State, step: Step, reason: str) -> None:
 
 def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
     retry, error = s.retry_of(step), command.error or ErrorRecord("failed", "the attempt gave no error")
+    if command.is_permanent:
+        retry = None
     if may_retry(retry, step.attempt, error, s.meta.rules):
         assert retry is not None
         delay = delay_ms(retry, step.attempt, command.jitter, command.retry_after_ms)

@@ -114,6 +114,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     lacks: str = ""  # the SHA-256 of the missing input file that caused the attempt to be lost
     dependencies: KeyParts = ()  # of the result to cache
     key_digest: int = 0  # of a reused result
+    is_permanent: bool = False  # another attempt cannot fix `error`
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

@@ -92,6 +92,7 @@ class RunningAttempt:
         self.scope = trio.CancelScope()
         self.cancel_requested = False  # distinguishes cancellation from a timeout
         self.is_processed = False  # the server confirmed the request with 303, so it must not be resent
+        self.is_failure_permanent = False  # the step's code has declared that a retry cannot fix its error
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
@@ -335,7 +336,10 @@ class RunningAttempt:
         text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
         if _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
-        return Outcome("failed", self._stored_exception(failure), self.record(failure), failure.retry_after_ms)
+        retry = self.assignment.node.retry
+        is_permanent = self.is_failure_permanent and retry is not None and failure.type not in retry.on
+        exception = self._stored_exception(failure)
+        return Outcome("failed", exception, self.record(failure), failure.retry_after_ms, is_permanent=is_permanent)
 
     def _stored_exception(self, failure: StepFailure) -> bytes | None:
         """Return the exception of a task in the form in which its async flow raises it again."""

@@ -5,12 +5,15 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from datetime import timedelta
 
 import pytest
-from pydantic_ai import Agent, ModelHTTPError, ModelRateLimitError, ModelRetry, RunContext
-from pydantic_ai.capabilities import Hooks
+from pydantic_ai import Agent, ModelHTTPError, ModelRateLimitError, ModelRetry, RunContext, UsageLimitExceeded
+from pydantic_ai.capabilities import HandleDeferredToolCalls, Hooks
+from pydantic_ai.exceptions import FallbackExceptionGroup
+from pydantic_ai.external_events import wait_for_external_event
 from pydantic_ai.messages import CustomEvent, ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.models.test import TestModel
@@ -255,6 +258,89 @@ async def test_the_event_of_a_tool_arrives_with_its_result(local):
     assert await local.result() == "done"
     assert (probe.calls, heard) == (["paid"], ["refunded event"] * 2)
     assert probe.values["stream"] == [None]  # guards the private name
+    assert local.steps()["work"].reason == ""
+
+
+async def test_a_renamed_private_variable_is_reported(local, monkeypatch):
+    monkeypatch.setattr("pydantic_ai._enqueue._UNIT_BODIES_RUN_HERE", ContextVar("renamed", default=None))
+    scripted(("price", {})).tool_plain(name="price")(lambda: 1)
+    assert await local.run(ask) == "1"
+    assert local.steps()["price"].reason.startswith("warning: with this release of pydantic-ai")
+
+
+class BudgetSpent(UsageLimitExceeded):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("outcome", "on", "attempts", "error_type"),
+    [
+        (BudgetSpent("no tokens"), "*", 1, "python.BudgetSpent"),
+        (BudgetSpent("no tokens"), "python.BudgetSpent", 3, "python.BudgetSpent"),
+        (FallbackExceptionGroup("all", [BudgetSpent("a"), BudgetSpent("b")]), "*", 1, None),
+        (FallbackExceptionGroup("all", [BudgetSpent("a"), ConnectionError("b")]), "*", 3, None),
+        (object(), "*", 1, "python.UserError"),
+    ],
+    ids=["subclass", "named", "permanent group", "mixed group", "unserializable"],
+)
+async def test_a_permanent_error_is_not_retried(local, outcome, on, attempts, error_type):
+    @scripted(("mail", {}), tool_options={"retry": Retry(3, initial="1ms", on=[on])}).tool_plain
+    async def mail():
+        await note("mail")
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    await local.fail(ask)
+    assert probe.calls.count("mail") == attempts
+    assert error_type in (None, local.steps()["mail"].error.type)
+
+
+def asking_for_approval(**options):
+    async def send_token(ctx, requests, token):
+        probe.calls.append("asked")
+        probe.values["token"] = token
+        probe.values["call"] = requests.approvals[0].tool_call_id
+
+    agent = scripted(("refund", {}), capabilities=[HandleDeferredToolCalls(send_token, **options)])
+    agent.tool_plain(name="refund", requires_approval=True)(lambda: "refunded")
+
+
+async def test_a_resume_token_names_a_signal(site):
+    asking_for_approval(name="manager")
+    await site.start(ask)
+    await site.reach("manager")
+    await crash(site, 3 * DAY)
+    run_id, _, name = probe.values["token"].rpartition("/")
+    await site.runs.signal(run_id, name, {"approvals": {probe.values["call"]: True}})
+    assert await site.result() == "refunded"
+    assert probe.calls == ["model 1", "asked", "model 2"]
+
+
+async def test_a_resume_token_times_out(local):
+    asking_for_approval(name="manager", timeout=timedelta(days=1))
+    await local.start(ask)
+    await local.reach("manager")
+    await crash(local, 2 * DAY)
+    assert "No decision on this tool call arrived" in await local.result()
+
+
+async def test_concurrent_waits_have_their_own_tokens(local, eviction):
+    tokens = {}
+
+    @scripted(*(("question", {"to": to}) for to in ("ann", "bob", "bot"))).tool_plain(durable=False)
+    async def question(to: str):
+        def send_token(token):
+            tokens[to] = token
+            return "at once" if to == "bot" else None
+
+        return await wait_for_external_event("ask a user", ask=send_token)
+
+    await local.start(ask)
+    await until(lambda: len(tokens) == 3 or local.view().error)
+    for to in ("bob", "ann"):
+        await local.runs.signal(*tokens[to].rsplit("/", 1), f"from {to}")
+    assert await local.result() == "from ann, from bob, at once"
 
 
 @pytest.mark.parametrize(

@@ -274,6 +274,8 @@ class Attempts:
             return
         if version < OUTCOMES_SINCE.get(outcome.status, 1):
             outcome = _downgrade_to_failure(outcome, version)
+        if outcome.is_permanent and version < AttemptSettled.field_versions["is_permanent"]:
+            outcome = replace(outcome, is_permanent=False)
         if outcome.cache_key or outcome.key_digest:
             outcome = self._with_needed_keys(assignment, outcome, version)
         if outcome.adds is not None:
@@ -334,6 +336,7 @@ class Attempts:
             cost=cost or None,
             dependencies=outcome.dependencies if outcome.cache_key else (),
             key_digest=outcome.key_digest,
+            is_permanent=outcome.is_permanent,
             **self._time.stamp(),
         )
 

@@ -307,7 +307,14 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
     if status == SUSPENDED and activation is None:
         raise ProtocolError("a suspension without an activation")
     return Outcome(
-        status, outcome.value, error, delay, artifacts=outcome.artifacts, adds=activation, lacks=outcome.lacks
+        status,
+        outcome.value,
+        error,
+        delay,
+        artifacts=outcome.artifacts,
+        adds=activation,
+        lacks=outcome.lacks,
+        is_permanent=outcome.is_permanent,
     )
 
 
