@@ -145,7 +145,10 @@ def __getattr__(name: str) -> Any:
     module = _MODULES.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(module), name)
+    from graft.platform.windows import importing_posix_code
+
+    with importing_posix_code():
+        return getattr(import_module(module), name)
 
 
 def __dir__() -> list[str]:

@@ -27,8 +27,11 @@ if hasattr(pytest, "version_tuple"):  # new in pytest 7
 
 class FlowTestFile(pytest.File):
     def collect(self) -> Iterator[pytest.Item]:
-        from graft.app.simulation.flow_tests import read_cases, run_flow_case
         from graft.errors import GraftError
+        from graft.platform.windows import importing_posix_code
+
+        with importing_posix_code():
+            from graft.app.simulation.flow_tests import read_cases, run_flow_case
 
         try:
             cases = read_cases(self.path, allow_outside=True)

@@ -12,7 +12,8 @@
     other OSError, MemoryError    the system error, a crash file    1
     anything else                 one line, a crash file            1
 
-With `GRAFT_TRACEBACK=1`, the last two print a traceback instead of writing a crash file.
+With `GRAFT_TRACEBACK=1`, the last two print a traceback instead of writing a crash file. On Windows, they point to
+WSL instead.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ import click
 from graft.api import exit_codes
 from graft.cli.render.terminal import OUTPUT, OutputClosed, Paint, note, redirect_to_devnull
 from graft.errors import GraftError, InvalidFlow, RunConflict, UsageError
+from graft.platform.windows import UNSUPPORTED, is_windows
 from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -57,6 +59,8 @@ def _report(error: BaseException) -> int:
         note("interrupted")
         return exit_codes.INTERRUPTED
     unexpected = [leaf for leaf in leaves if not isinstance(leaf, (GraftError, click.ClickException))]
+    if unexpected and is_windows():
+        return _explain(UsageError(UNSUPPORTED))
     if unexpected:
         return _crash(error, unexpected[0])
     return max(_explain(leaf) for leaf in leaves)
