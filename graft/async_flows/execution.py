@@ -15,6 +15,8 @@ import asyncio
 import ctypes
 import math
 import time
+import traceback
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import Context
@@ -30,11 +32,11 @@ from graft.async_flows import divergence, scopes, signals, steps
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
 from graft.async_flows.guards import guarding
-from graft.async_flows.loop import Task
+from graft.async_flows.loop import SLEEP_CALLBACK, Task
 from graft.async_flows.matching import UnrecordedCalls
 from graft.async_flows.outbox import Outbox
 from graft.async_flows.received import ReceivedValues, Restored, watching
-from graft.async_flows.source_lines import suspended_line
+from graft.async_flows.source_lines import raising_line, suspended_generator, suspended_line
 from graft.async_flows.steps import CallOutcome, PendingCall, StepSpec, describe_call
 from graft.async_flows.unwinding import unwinding_position
 from graft.errors import GraftError
@@ -144,6 +146,9 @@ class Execution(steps.StepLoop):
         self._overrides: dict[str, Any] = {}
         self._ended_at = 0  # the position at which the last task finished
         self._fatal: BaseException | None = None
+        self._restart: Restart | None = None  # raised by a background task, for which the function is unwinding
+        self._is_stopping = False  # the run is being cancelled
+        self._failed_tasks: deque[Task] = deque()  # those that were reported as failing unseen
         self.allows_pickle = False  # it has called a task that may return pickles
         self._started = 0
         self._nurseries = count(1)
@@ -295,6 +300,7 @@ class Execution(steps.StepLoop):
 
     def _stop(self) -> None:
         self.cancelled_at = self._position
+        self._is_stopping = True
         self._root.cancel()
 
     def _finish(self, call: PendingCall, outcome: CallOutcome | None) -> None:
@@ -304,6 +310,8 @@ class Execution(steps.StepLoop):
         elif call.timer is not None and self._timers.pop(id(call.timer), None) is not None:
             self.now = max(self.now, call.timer.when() if call.replayed_ms is None else call.stored["until"])
             self.schedule(call.timer)
+            if call.task is not None and call.surroundings is not None:
+                call.task.timed_out_in = call.surroundings
             if call.task is not None and call.spec == "sleep":
                 call.task.frontier = {call.ordinal: None}
         if call.timer is None and call.record is not None and call.record.sleep_ms and not call.cancelled_at:
@@ -313,22 +321,80 @@ class Execution(steps.StepLoop):
         self.busy_since = time.monotonic()
         try:
             with guarding(self):
-                while self._fatal is None and (self.run_once() or self._start_timers() or self._close_generators()):
+                while self._fatal is None and self._make_progress():
                     pass
         finally:
             self.busy_since = None
+        self._report_failed_tasks()
         if self._fatal is None and (self.tasks or not self._has_raised()):
             self._fatal = self.find_unawaited()
         if self._fatal is None and self.tasks and not self._has_live_call():
-            hint = "it waits for an event, a lock or a queue that no step or timer can release"
-            self._fatal = FlowError(f"the flow is deadlocked at {self._waiting_lines()}", hint=hint)
+            self._fatal = self._deadlock()
         if self._fatal is not None or not self.tasks:
             self._ended_at = self._position
+
+    def _make_progress(self) -> bool:
+        """Run one iteration of the loop, or else what has to wait until it is idle. Return False if nothing is left."""
+        return self.run_once() or self._restart_from_background() or self._start_timers() or self._close_generators()
+
+    def _deadlock(self) -> FlowError:
+        """Return the error for a flow whose branches all wait for each other, with its likely cause."""
+        hint = "it waits for an event, a lock or a queue that no step or timer can release"
+        if failure := self._describe_failed_task():
+            hint += f"; {failure}"
+        elif generator := next(filter(None, map(suspended_generator, self.generators)), ""):
+            hint += (
+                f"; if it has left the generator {generator} early, that is closed only when the flow ends, "
+                "so use `contextlib.aclosing`"
+            )
+        else:
+            hint += "; flows cannot share one, such as a semaphore at the top of a module: limit them with `uses`"
+        return FlowError(f"the flow is deadlocked at {self._waiting_lines()}", hint=hint)
 
     def _has_live_call(self) -> bool:
         return any(
             call.timer is None or not call.cancelled_at for call in chain(self._unrecorded, self._recorded.values())
         )
+
+    # Background tasks
+
+    def _restart_from_background(self) -> bool:
+        """Unwind the function if a task that nothing awaits has called `graft.restart`. Return True if one has."""
+        if not self.history_version or self._main is None or self._main.done():
+            return False
+        for task in self.unretrieved:
+            if not task.is_retrieved and _restart_in(task.failure) is not None:
+                restart = _restart_in(task.exception())
+                self._restart = self._restart or restart
+                self._root.cancel()
+                return True
+        return False
+
+    def _report_failed_tasks(self) -> None:
+        """Warn about the tasks that have failed unseen. The flow may still await them, so it continues."""
+        for task in self.unretrieved:
+            error = task.failure
+            # A task that is just a step is already shown as failed.
+            if task.is_retrieved or task is self._main or isinstance(task.get_coro(), steps.Step) or error is None:
+                continue
+            self._failed_tasks.append(task)
+            if self._position > self._seen:
+                exception = traceback.format_exception_only(error)[0].strip()[:MAX_PROBLEM]
+                location = raising_line(error) or task.line
+                problem = f"the task that was created at {task.line} has failed at {location}, and nothing awaits it"
+                self._services.warn(
+                    f"{problem}: {exception}; run it in a nursery, so that its failure reaches the flow"
+                )
+        self.unretrieved.clear()
+
+    def _describe_failed_task(self) -> str:
+        """Name a task that has failed and that the flow has not awaited since, or return ""."""
+        while self._failed_tasks and self._failed_tasks[0].is_retrieved:
+            self._failed_tasks.popleft()
+        if not self._failed_tasks:
+            return ""
+        task = self._failed_tasks[0]
+        return f"the task created at {task.line} has failed with {type(task.failure).__name__}"
 
     # The end of the function
 
@@ -368,11 +434,13 @@ class Execution(steps.StepLoop):
             except BaseException as raised:  # noqa: ASYNC103 - the flow's own outcome
                 error = raised
         restart = _restart_in(error)
+        if error is None and not self._is_stopping:
+            restart = self._restart
         if error is None or restart is not None:
             error = next((task.exception() for task in self.unobserved if not task.is_observed), None)
         if error is not None:
             return Report("failed", msgspec.structs.replace(activation, failed_at=position_of(error)), error=error)
-        if self._root.cancelled_caught:
+        if self._root.cancelled_caught and restart is None:
             return Report("cancelled", activation)
         if restart is not None:
             return Report("succeeded", msgspec.structs.replace(activation, restarts=True), restart.args[0])
@@ -404,7 +472,8 @@ class Execution(steps.StepLoop):
     def release(self) -> None:
         """Let an execution without tasks be freed."""
         assert not self.tasks, "its `finally` blocks would run outside the flow"
-        self._main, self._fatal, self.is_draining = None, None, True
+        self._main, self._fatal, self._restart, self.is_draining = None, None, None, True
+        self._failed_tasks.clear()
         del self._services, self._context, self._root  # cycles would wait for the rare full collections
         for calls in (self._unrecorded, self._received, self._recorded, self._timers, self._new_timers):
             calls.clear()
@@ -623,7 +692,8 @@ class Execution(steps.StepLoop):
                     msgspec.structs.replace(call.record, template=digest), msgspec.Raw(arguments), call.cancelled_at
                 )
             )
-        cancels, lines = tuple(sorted(self._cancels.items())), self._waiting_lines()
+        cancels = tuple(sorted(self._cancels.items()))
+        lines = "; ".join(filter(None, (self._waiting_lines(), self._describe_failed_task())))[:MAX_TEXT]
         activation = Activation(
             self.epoch, self.consumed, False, seen, self.seed, templates, tuple(calls), cancels, lines
         )
@@ -639,9 +709,13 @@ class Execution(steps.StepLoop):
 
     # The event loop's needs
 
-    def timer_added(self, handle: asyncio.TimerHandle, is_sleep: bool) -> None:
-        name, task = "sleep" if is_sleep else "deadline", self.current_task()
-        call = PendingCall(name, {}, self.user_line(), timer=handle, task=task)
+    def timer_added(self, handle: asyncio.TimerHandle, callback: Callable[..., object]) -> None:
+        is_sleep = getattr(callback, "__name__", "") == SLEEP_CALLBACK
+        is_of_scope = isinstance(getattr(callback, "__self__", None), scopes.CancelScope)
+        task = self.current_task()
+        call = PendingCall("sleep" if is_sleep else "deadline", {}, self.user_line(), timer=handle, task=task)
+        if self.history_version and task is not None and not (is_sleep or is_of_scope):
+            call.surroundings = scopes.surroundings(task)
         call.locate(task)
         self._new_timers.append(call)
 

@@ -4,7 +4,7 @@ It is asyncio because Trio shuffles its run queue, and because libraries for age
 in asyncio and anyio would still differ between processes, or never come to rest:
 
 * They iterate over sets of tasks and futures, whose order follows memory addresses. Ours are hashed by their number.
-* anyio cancels the tasks of nested scopes in such an order. So cancelled tasks wake in order of creation.
+* anyio cancels the tasks of nested scopes in such an order. So the tasks that it cancels wake in order of creation.
 * anyio repeats a cancellation on every iteration until the task exits, which a step delays until the engine confirms
   it. Those callbacks do not keep the loop from being idle.
 """
@@ -27,10 +27,16 @@ from graft.async_flows.unwinding import unwinding_position
 
 _AbstractLoop: Any = asyncio.AbstractEventLoop  # its stubs declare every method abstract
 
+SLEEP_CALLBACK: Final = "_set_result_unless_cancelled"  # the name of the callback of `asyncio.sleep`
 ANYIO_POLL: Final = "_deliver_cancellation"  # the name of anyio's callback
 ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
 IN_A_TASK: Final = "move it into a `@task`, and await that"
 _AS_TASKS: Final = "wrap each in `asyncio.create_task()` first"
+
+
+def is_from_anyio(message: object) -> bool:
+    """Return whether the message of a cancellation is that of one of anyio's cancel scopes."""
+    return isinstance(message, str) and message.startswith(ANYIO_MESSAGE)
 
 
 class InlineExecutor(Executor):
@@ -67,6 +73,13 @@ class Interruption(NamedTuple):
     depth: int
 
 
+class Surroundings(NamedTuple):
+    """What could still cancel a task from outside a timeout block, when the block's deadline was set."""
+
+    scopes: frozenset[int]  # the numbers of the enclosing cancel scopes that were not cancelled yet
+    is_interruptible: bool  # the task had no `Interruption` yet
+
+
 class Task(asyncio.Task[Any]):
     """A branch of the flow.
 
@@ -76,6 +89,8 @@ class Task(asyncio.Task[Any]):
         interruption: Set until the cancellation is withdrawn. Meanwhile, further steps are cancelled too.
         frontier: The ordinals of the calls that its next call follows, for drawing the graph.
         is_observed: Something has awaited or cancelled it, or has read its result.
+        is_retrieved: Something has awaited it or has read its result, so a failure has not gone unseen.
+        timed_out_in: The surroundings of its timeout block that has expired last (`scopes.is_overruled`).
         unwinds: `Call.unwinds` of the code that created it.
     """
 
@@ -89,6 +104,8 @@ class Task(asyncio.Task[Any]):
         self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
         self.nursery: str = "" if self.parent is None else self.parent.nursery
         self.is_observed = False
+        self.is_retrieved = False
+        self.timed_out_in: Surroundings | None = None
         self.unwinds: int = unwinding_position(self.parent)
         options["name"] = options.get("name") or f"Task-{self.number}"
         super().__init__(coroutine, loop=loop, **options)
@@ -103,35 +120,41 @@ class Task(asyncio.Task[Any]):
         waiter: asyncio.Future[Any] | None = self._fut_waiter  # type: ignore[attr-defined]
         return None if waiter is None or waiter.done() else waiter
 
+    @property
+    def failure(self) -> BaseException | None:
+        """The exception that it has raised, if any. Reading this does not count as observing it."""
+        return super().exception() if self.done() and not self.cancelled() else None
+
     def cancel(self, msg: Any = None) -> bool:
         self.is_observed = True
         self._loop_.cancellations += 1
-        is_repeated = isinstance(msg, str) and msg.startswith(ANYIO_MESSAGE)
+        is_repeated = is_from_anyio(msg)
         if self.interruption is None and isinstance(self.waiter, StepWaiter) and not is_repeated:
             self.interruption = Interruption(msg, self.cancelling() + 1)
-        with self._loop_.waking(self):
+        with self._loop_.waking(self, is_anyio=is_repeated):
             return super().cancel(msg)
 
     def uncancel(self) -> int:
         remaining = super().uncancel()
         if self.interruption is not None and remaining < self.interruption.depth:
             self.interruption = None
-        return remaining
+        # `asyncio.timeout` lets the CancelledError pass if another request remains, such as that of an outer scope.
+        return remaining + self._loop_.has_overruling_scope(self)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
         self.is_observed = True
         super().add_done_callback(fn, **options)
 
     def __await__(self) -> Any:
-        self.is_observed = True
+        self.is_observed = self.is_retrieved = True
         return super().__await__()
 
     def result(self) -> Any:
-        self.is_observed = True
+        self.is_observed = self.is_retrieved = True
         return super().result()
 
     def exception(self) -> BaseException | None:
-        self.is_observed = True
+        self.is_observed = self.is_retrieved = True
         return super().exception()
 
 
@@ -143,6 +166,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         now: Seconds since the history started.
         tasks: The unfinished tasks, by number.
         unobserved: The tasks that failed, and that nothing has observed so far.
+        unretrieved: The tasks that have failed since the owner last took them, whose exception was not read then.
         cancellations: Counts the requests to cancel a task or a scope.
     """
 
@@ -151,6 +175,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         self.now, self.cancellations, self.is_draining = 0.0, 0, False
         self.tasks: dict[int, Task] = {}
         self.unobserved: list[Task] = []
+        self.unretrieved: list[Task] = []
         self.generators: list[AsyncGenerator[Any, Any]] = []
         self.task_numbers = count()
         self._seed, self._hashes = seed, count()
@@ -162,7 +187,11 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
 
     # Provided by the owner
 
-    def timer_added(self, handle: asyncio.TimerHandle, is_sleep: bool) -> None:
+    def timer_added(self, handle: asyncio.TimerHandle, callback: Callable[..., object]) -> None:
+        raise NotImplementedError
+
+    def has_overruling_scope(self, task: Task) -> bool:
+        """Return whether a cancel scope around the task's expired timeout block was cancelled too."""
         raise NotImplementedError
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
@@ -232,9 +261,14 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
             self._woken.clear()
 
     @contextmanager
-    def waking(self, task: Task) -> Iterator[None]:
-        """Order the callbacks that the block schedules by the task that it cancels."""
-        outer, self._waking = self._waking, task
+    def waking(self, task: Task, *, is_anyio: bool = False) -> Iterator[None]:
+        """Order the callbacks that the block schedules by the task that it cancels, if anyio is the caller.
+
+        In a history of version 0, that applies to every cancellation.
+        """
+        outer = self._waking
+        if is_anyio or not self.history_version:
+            self._waking = task
         try:
             yield
         finally:
@@ -278,8 +312,10 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
 
     def task_finished(self, task: Any) -> None:
         del self.tasks[task.number]
-        if not task.cancelled() and asyncio.Task.exception(task) is not None and not task.is_observed:
+        if task.failure is not None and not task.is_observed:
             self.unobserved.append(task)
+        if task.failure is not None and not task.is_retrieved:
+            self.unretrieved.append(task)
         if (parent := task.parent) is not None and tuple(task.frontier) != task.inherited:
             for ordinal in task.inherited:
                 parent.frontier.pop(ordinal, None)
@@ -300,6 +336,8 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         elif getattr(callback, "__name__", "") == ANYIO_POLL:
             self._polls.append(handle)
         else:
+            if self.history_version:  # The tasks that were cancelled before this call run before its callback.
+                self._flush()
             self._ready.append(handle)
         return handle
 
@@ -313,7 +351,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        self.timer_added(handle, getattr(callback, "__name__", "") == "_set_result_unless_cancelled")
+        self.timer_added(handle, callback)
         return handle
 
     def time(self) -> float:

@@ -7,6 +7,10 @@ during cleanup is shielded, so its own deadline still applies.
 
 A scope's cancellation does not count in `Task.cancelling`, so asyncio's timeouts and task groups never mistake it for
 their own. The exception carries the scope as its message.
+
+A step may take seconds to stop, so a timeout block and a scope around it can both expire while one CancelledError is on
+its way. The scope then *overrules* the timeout: the block must not turn that exception into a `TimeoutError`, and if it
+does all the same, the steps that handle that are not cleanup.
 """
 
 from __future__ import annotations
@@ -20,8 +24,8 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self, TypeVarTuple, cast
 
-from graft.async_flows.exceptions import chain_of
-from graft.async_flows.loop import FlowLoop, Interruption, Task
+from graft.async_flows.exceptions import chain_of, origin_of
+from graft.async_flows.loop import FlowLoop, Interruption, Surroundings, Task
 from graft.errors import UsageError
 from graft.plan.quantities import duration_ms
 
@@ -54,10 +58,42 @@ def to_seconds(duration: Duration) -> float:
 # Cancellation
 
 
-def handled_cancellation() -> asyncio.CancelledError | None:
-    """Return the cancellation that the calling code is handling, possibly as the context of another exception."""
-    error = sys.exception()
-    return None if error is None else next((e for e in chain_of(error) if isinstance(e, asyncio.CancelledError)), None)
+def handled_cancellation(task: Task) -> asyncio.CancelledError | None:
+    """Return the cancellation that the running task is handling, possibly as the context of another exception."""
+    handled = sys.exception()
+    errors = [] if handled is None else list(chain_of(handled))
+    cancelled = next((error for error in errors if isinstance(error, asyncio.CancelledError)), None)
+    if cancelled is not None and is_overruled(task) and any(_replaces(error, cancelled) for error in errors):
+        return None
+    return cancelled
+
+
+def _replaces(error: BaseException, cancelled: asyncio.CancelledError) -> bool:
+    """Return whether a timeout block has raised `error` in place of a cancellation, which has thus ended."""
+    is_from_block = isinstance(error, TimeoutError) and origin_of(error) is None
+    return is_from_block and (error.__cause__ or error.__context__) is cancelled
+
+
+def surroundings(task: Task) -> Surroundings:
+    """Return what can still cancel a task from outside a timeout block at its present position."""
+    numbers = frozenset(scope._number for scope in _visible_scopes(task) if not scope.cancel_called)
+    return Surroundings(numbers, is_interruptible=task.interruption is None)
+
+
+def overruling_scope(task: Task) -> CancelScope | None:
+    """Return the scope around the task's expired timeout block that was cancelled after the block was entered."""
+    if task.timed_out_in is None:
+        return None
+    scope = cancelled_scope(task)
+    return scope if scope is not None and scope._number in task.timed_out_in.scopes else None
+
+
+def is_overruled(task: Task) -> bool:
+    """Return whether a task was cancelled from outside its expired timeout block, after entering the block."""
+    if task.timed_out_in is None:
+        return False
+    is_interrupted = task.timed_out_in.is_interruptible and task.interruption is not None
+    return is_interrupted or overruling_scope(task) is not None
 
 
 def _visible_scopes(task: Task) -> Iterator[CancelScope]:
@@ -76,7 +112,7 @@ def cancelled_scope(task: Task) -> CancelScope | None:
 
 def pending_cancellation(task: Task) -> asyncio.CancelledError | None:
     """Return the exception for a checkpoint of a task that is being cancelled, unless it is cleaning up."""
-    handled = handled_cancellation()
+    handled = handled_cancellation(task)
     if scope := cancelled_scope(task):
         if handled is not None and handled is not scope.entered_during:
             return None
@@ -207,7 +243,7 @@ class CancelScope:
             raise RuntimeError("a cancel scope can be used for only one `with` block")
         self._loop, task = current_task(f"graft.{type(self).__name__}")
         self._number, self._cancelling = self._loop.next_hash(), task.cancelling()
-        self.entered_during = handled_cancellation()
+        self.entered_during = handled_cancellation(task)
         self._is_cleanup = self.entered_during is not None and bool(cancelled_scope(task) or task.interruption)
         if self._is_shielded:
             self._interruption, task.interruption = task.interruption, None
@@ -242,6 +278,9 @@ class _FailingScope(CancelScope):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> bool:
         is_caught = super().__exit__(kind, error, at)
         if is_caught and self._has_expired:
+            loop, task = current_task("graft.fail_after")
+            if loop.history_version:
+                task.timed_out_in = surroundings(task)
             raise TimeoutError("the deadline of `graft.fail_after` has passed") from error
         return is_caught
 

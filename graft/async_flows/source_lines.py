@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from functools import cache
+from traceback import walk_tb
 from types import CodeType, FrameType
 from typing import Any, Final
 
@@ -32,6 +33,21 @@ def suspended_line(coroutine: Any) -> str:
             line = _location(frame)
         coroutine = coroutine.cr_await
     return line
+
+
+def suspended_generator(generator: Any) -> str:
+    """Describe an async generator of the project that waits at a `yield`, or return ""."""
+    frame = generator.ag_frame
+    if frame is None or generator.ag_running or not _is_project_file(frame.f_code.co_filename):
+        return ""
+    return f"`{generator.__name__}` at {_location(frame)}"
+
+
+def raising_line(error: BaseException) -> str:
+    """Return the innermost line of the project in an exception's traceback, or ""."""
+    frames = (entry for entry in walk_tb(error.__traceback__) if not _is_runtime(entry[0]))
+    lines = [project_line(frame.f_code.co_filename, number) for frame, number in frames]
+    return next(filter(None, reversed(lines)), "")
 
 
 def project_line(file: str, number: int) -> str:

@@ -16,7 +16,7 @@ from attrs import define
 
 from graft.async_flows import scopes
 from graft.async_flows.exceptions import FlowError, with_origin
-from graft.async_flows.loop import ANYIO_MESSAGE, FlowLoop, StepWaiter, Task
+from graft.async_flows.loop import FlowLoop, StepWaiter, Surroundings, Task, is_from_anyio
 from graft.plan.calls import MAX_TEXT, Call
 from graft.values import Decoder
 
@@ -77,6 +77,7 @@ class PendingCall:
     waiter: StepWaiter | None = None
     timer: asyncio.TimerHandle | None = None
     task: Task | None = None  # that has set the timer
+    surroundings: Surroundings | None = None  # of the timeout block whose deadline the timer is
     nursery: str = ""
     after: tuple[int, ...] = ()
     replayed_ms: int | None = None  # the length that this replay gave a sleep, if that is not the recorded one
@@ -125,8 +126,11 @@ class StepLoop(FlowLoop):
 
     def task_created(self, creator: Task) -> None:
         """Cancel a task again if it has swallowed a scope's cancellation, and now starts tasks outside the scope."""
-        if scopes.cancelled_scope(creator) and scopes.handled_cancellation() is None:
+        if scopes.cancelled_scope(creator) and scopes.handled_cancellation(creator) is None:
             scopes.deliver(self, creator, again=True)
+
+    def has_overruling_scope(self, task: Task) -> bool:
+        return scopes.overruling_scope(task) is not None
 
     def step_created(self, name: str) -> int:
         number = next(self._numbers)
@@ -243,7 +247,7 @@ async def _run_step(execution: StepLoop, call: PendingCall) -> Any:
         await _yield()  # after a `throw`, `sys.exception()` misses what the outer frames are handling
         if (cancelled := scopes.pending_cancellation(task)) is not None:
             raise with_origin(cancelled, execution.cancelled_at)
-    handled = scopes.handled_cancellation() if task.cancelling() or scopes.cancelled_scope(task) else None
+    handled = scopes.handled_cancellation(task) if task.cancelling() or scopes.cancelled_scope(task) else None
     messages: list[Any] = []
 
     def on_cancel(message: Any) -> None:
@@ -261,7 +265,7 @@ async def _run_step(execution: StepLoop, call: PendingCall) -> Any:
     if outcome.ordinal:
         task.frontier = {outcome.ordinal: None}
     if messages:
-        cancelled = with_origin(scopes.cancellation(_furthest(messages)), call.cancelled_at)  # type: ignore[assignment]
+        cancelled = with_origin(scopes.cancellation(_furthest(messages, task)), call.cancelled_at)  # type: ignore[assignment]
         assert cancelled is not None
         if outcome.error is not None and not outcome.is_cancelled:
             BaseException.__context__.__set__(outcome.error, cancelled)  # type: ignore[union-attr]
@@ -281,12 +285,16 @@ def _is_repeated(message: Any, handled: asyncio.CancelledError | None) -> bool:
         return False
     if isinstance(message, scopes.CancelScope):
         return message.entered_during is not handled
-    return isinstance(message, str) and message.startswith(ANYIO_MESSAGE) and handled.args == (message,)
+    return is_from_anyio(message) and handled.args == (message,)
 
 
-def _furthest(messages: list[Any]) -> Any:
+def _furthest(messages: list[Any], task: Task) -> Any:
     """Choose among the cancellations of one step. Only Graft's scopes raise theirs again later."""
-    return next((message for message in messages if not isinstance(message, scopes.CancelScope)), messages[0])
+    message = next((message for message in messages if not isinstance(message, scopes.CancelScope)), messages[0])
+    # anyio recognizes its own cancellation by the message, and would not let it pass to the outer scope.
+    if is_from_anyio(message) and (scope := scopes.overruling_scope(task)) is not None:
+        return scope
+    return message
 
 
 class Map(_Awaitable):
