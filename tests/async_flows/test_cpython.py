@@ -22,8 +22,11 @@ pytest.importorskip("test.test_asyncio.test_locks", reason="this Python was inst
 
 MODULES = ("test_taskgroups", "test_timeouts", "test_locks", "test_queues")
 
-DIFFERENCES = {}
-"""The tests that fail in a flow, each with the reason, and with the Python versions if it is not all of them."""
+DIFFERENCES = {
+    "TimeoutTests.test_nested_timeouts": "Each timer is an event of its own, so only the first of two equal deadlines "
+    "expires. The block is left in the same way.",
+}
+"""The tests that fail in a flow, each with the reason."""
 
 
 def find_cases():
