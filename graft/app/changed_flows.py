@@ -25,7 +25,7 @@ from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
-from graft.usercode.by_value.files import DIRECTORY, is_by_value
+from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
 from graft.worker.cache.imported_modules import target_modules
 from graft_dsl.grammar.names import flow_name
@@ -67,7 +67,7 @@ async def _describe_pinned(source: RunReader, run: RunView) -> list[str]:
 def _describe_edited(run: RunView, pinned_at: int) -> list[str]:
     base, function = Path(run.flow_base), run.plan.root.nodes[-1].action
     with suppress(OSError):
-        modules = project_modules(run.plan, base) if (base / DIRECTORY).is_dir() else []
+        modules = project_modules(run.plan, base)
         if edited := [module for module in modules if module.stat().st_ctime * 1000 > pinned_at]:
             flow = function.target if is_async(run.plan.root) and isinstance(function, PythonAction) else "FLOW"
             if (file := source_of(flow, base)) is not None and file.parent == base:

@@ -4,7 +4,7 @@
 
     scratch/RUN/              created by the first step that needs it
     bundles/RUN/BUNDLE-BOOT/  the run's copy of its bundle; an upgrade adds another one
-    bundles/shared-VERSION/   the same, but read-only, for all runs of a version with shared hosts
+    bundles/shared-VERSION/   the same, but read-only, for all runs of a version with shared hosts or pinned code
 
 All survive a restart of the member, and a hook uses those of the run that called it. A run's are removed when it has
 succeeded and its hooks have finished. After any other end `graft retry` may need them: the scratch directory stays

@@ -3,6 +3,8 @@
 The bundle is unpacked before the run's first step on this member, and steps may modify it like a local flow directory.
 With `hosts = "shared"`, all runs of a version use one read-only copy instead. A copy is not synced to disk, so it is
 trusted only until the next reboot. `run_directories` removes it.
+
+The pinned code of a local run is a bundle too. It is unpacked like shared code, but is not a working directory.
 """
 
 from __future__ import annotations
@@ -70,24 +72,32 @@ class Workspaces(Stage):
         bundle, subpath = split_base(str(assignment.base)) or ("", "")
         if bundle and assignment.is_call and (error := _bundled_secret(assignment)):
             return Outcome("failed", error=error)
-        code = (self._shared_paths(assignment, bundle) if bundle else None) or paths
-        if paths.is_archived or (bundle and bundle not in code.unpacked):
-            return Wait(partial(self._provide, paths, code, bundle, attempt))
+        pinned = assignment.workspace.code_bundle
+        needed = bundle or pinned
+        code = (self._shared_paths(assignment, needed) if needed else None) or paths
+        if paths.is_archived or (needed and needed not in code.unpacked):
+            return Wait(partial(self._provide, paths, code, needed, attempt))
         if bundle:
             copy = self._bundle_path(code, bundle)
             workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
             attempt.assignment = replace(assignment, base=copy / subpath, workspace=workspace)
         else:
-            follows_reuse, pinned = self._follows_reuse(assignment), assignment.workspace.code
-            workspace = Workspace(scratch, b"", paths.since_ns, modes, follows_reuse, code=pinned)
+            workspace = replace(
+                assignment.workspace,
+                scratch=scratch,
+                since_ns=paths.since_ns,
+                records_modes=modes,
+                follows_reuse=self._follows_reuse(assignment),
+                code_copy=bytes(self._bundle_path(code, pinned)) if pinned else b"",
+            )
             attempt.assignment = replace(assignment, workspace=workspace)
         return None
 
     def _shared_paths(self, assignment: Assignment, bundle: str) -> RunPaths | None:
-        """Return the directories of the run's version if it has shared hosts. A hook follows the run that called it."""
+        """Return the directories of the run's code if other runs share it. A hook follows the run that called it."""
         run = self._host.values.run(assignment.key[0])
         root = (run.caller and self._directories.find_run(run.caller)) or run
-        if self._host.values.plan(root.no).plan.hosts != "shared":
+        if not assignment.workspace.code_bundle and self._host.values.plan(root.no).plan.hosts != "shared":
             return None
         version = (namespace_of(run.id), self._owner_of(run.id).name, root.plan, bundle)
         return self._directories.shared_paths(version, run.no)

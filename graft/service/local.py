@@ -20,7 +20,7 @@ from attrs import evolve
 
 from graft.api import operations
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch
-from graft.api.bundles import reads_files, split_base
+from graft.api.bundles import bundle_base, reads_files, split_base
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
@@ -40,6 +40,7 @@ from graft.service.reader import StateReader
 from graft.service.runs import Runs
 from graft.statuses import FINAL
 from graft.storage.blobs import BlobDirectory
+from graft.usercode.environments.flow_base import code_bundle
 from graft.worker.logs.archive import LogChunk, archived_lines, blob_hashes, decode_chunks
 from graft.worker.logs.store import LogStore
 
@@ -302,6 +303,8 @@ class LocalService(StateReader):
     async def _accept_base(self, base: Path | str) -> None:
         await self._runs.prepare_namespace(self.namespace)
         await self.bundles.ensure_durable(validate_base(str(base)))
+        if pinned := code_bundle(str(base)):
+            await self.bundles.ensure_durable(bundle_base(pinned))
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
         """Validate and start a run. Pass `plan_hash`, if it is known, to avoid encoding the plan."""

@@ -3,7 +3,8 @@
 Timestamps alone cannot tell whether a loaded module is current: they are coarse, and they also change when the content
 does not. Python's bytecode cache misses an edit that keeps the size and the second of the last modification.
 
-The hook also serves `pinned_sources` in place of their files (`graft.usercode.pinned_code`).
+The hook also serves `pinned_sources` in place of their files (`graft.usercode.pinned_code`). Once one of those has been
+edited, the modules that were added next to them belong to the later version, so it hides them.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, NamespaceLoader, PathFinder, SourceFileLoader
 from importlib.util import spec_from_file_location
@@ -22,11 +23,15 @@ from typing import Final
 
 TIMESTAMP_RESOLUTION_NS: Final = 2_000_000_000  # on the coarsest file systems
 _INSTALLED: Final = re.compile(r"(^|[/\\])((site|dist)-packages([/\\]|$)|python3)")
+UPGRADE_HINT: Final = "`graft upgrade RUN --to FLOW` moves the run to the current code"
 NEVER_RELOADED: Final = frozenset({"__main__", "graft", "graft_dsl"})
 """Modules of the running program, which is inside the flow's directory if that is a Graft checkout."""
 
-pinned_sources: Final[dict[str, bytes]] = {}
-"""The content of the modules that are not read from their files, by `pin_key`."""
+pinned_sources: Final[dict[str, LoadedSource]] = {}
+"""The modules that are not read from their files, by `pin_key`."""
+
+_pinned_names: Final = set[str]()  # of those modules and the directories above them, for a quick negative answer
+_whole_directories: Final = set[str]()  # those in which every module and package was pinned
 
 
 def pin_key(file: str) -> str:
@@ -36,7 +41,25 @@ def pin_key(file: str) -> str:
 
 
 def pinned_source(file: str) -> bytes | None:
-    return pinned_sources.get(pin_key(file)) if pinned_sources else None
+    source = pinned_sources.get(pin_key(file)) if pinned_sources else None
+    return None if source is None else source.content
+
+
+def pin_sources(sources: Mapping[str, bytes], *, has_whole_directories: bool) -> None:
+    """Replace `pinned_sources`. With `has_whole_directories`, their directories had no other modules or packages."""
+    pinned_sources.clear()
+    pinned_sources.update({file: LoadedSource(file, content) for file, content in sources.items()})
+    _pinned_names.clear()
+    _pinned_names.update(name for file in sources for name in file.removesuffix(".py").split(os.sep))
+    _whole_directories.clear()
+    if has_whole_directories:
+        _whole_directories.update(map(os.path.dirname, sources))
+    install_finder()
+
+
+def is_edited() -> bool:
+    """Return whether a file differs from the pinned module that this process imports instead."""
+    return any(source.has_changed() for source in list(pinned_sources.values()))
 
 
 def is_project_code(file: str) -> bool:
@@ -47,9 +70,11 @@ def is_project_code(file: str) -> bool:
 class LoadedSource:
     """The content that a file had when its module was loaded."""
 
-    def __init__(self, file: str) -> None:
+    def __init__(self, file: str, content: bytes | None = None) -> None:
         self._file = Path(file)
-        self.content = self._file.read_bytes() if (pinned := pinned_source(file)) is None else pinned
+        if content is None:
+            content = pinned_source(file)
+        self.content = self._file.read_bytes() if content is None else content
         self._verified: tuple[int, int] | None = None  # an inode and ctime that prove the content is the same
 
     def has_changed(self) -> bool:
@@ -111,7 +136,7 @@ def _tables_for(file: str) -> list[dict[str, LoadedSource]]:
 def _find_pinned(name: str, path: Sequence[str]) -> ModuleSpec | None:
     """Find a module as if the pinned files existed, or return None if they make no difference."""
     last = name.rpartition(".")[2]
-    if not any(f"/{last}/" in file or file.endswith(f"/{last}.py") for file in pinned_sources):
+    if last not in _pinned_names:
         return None
     deleted = []  # directories of a namespace package
     for entry in path:
@@ -128,6 +153,17 @@ def _find_pinned(name: str, path: Sequence[str]) -> ModuleSpec | None:
     return spec if deleted else None
 
 
+def _check_unpinned(name: str, file: str) -> None:
+    """Refuse a module that only a later version has, and warn about one whose version is unknown."""
+    directory = os.path.dirname(pin_key(file.removesuffix(f"{os.sep}__init__.py")))
+    is_added = directory in _whole_directories
+    if not (is_added or _tables_for(file)) or not is_edited():
+        return
+    if is_added:
+        raise ModuleNotFoundError(f"No module named {name!r} in the run's pinned code; {UPGRADE_HINT}", name=name)
+    print(f"warning: {file} is not pinned, so it may be newer than the run's code; {UPGRADE_HINT}", file=sys.stderr)
+
+
 class _TrackingFinder:
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
@@ -139,7 +175,11 @@ class _TrackingFinder:
         if spec is None or type(spec.loader) is not SourceFileLoader:
             return None
         file = spec.loader.path
-        if not _tables_for(file) or not is_project_code(file):
+        if not is_project_code(file):
+            return None
+        if pinned_sources and pinned_source(file) is None:
+            _check_unpinned(name, file)
+        if not _tables_for(file):
             return None
         spec.loader = _TrackingLoader(name, file)
         return spec

@@ -20,6 +20,7 @@ from graft.ids import StepKey
 from graft.plan.actions import Action, PythonAction
 from graft.plan.validators import is_validator
 from graft.usercode import Skip, TargetProblem
+from graft.usercode.source_tracking import is_edited
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.lookup import run_cached
@@ -134,12 +135,12 @@ class Worker:
                 is_pinned = is_real and kind is PythonAction and _enter_code(attempt)
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
-                may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and _is_edited())
+                may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and is_edited())
                 outcome = await (run_cached(attempt, self._execute) if may_reuse else self._execute(attempt))
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
                     outcome = replace(outcome, cache_key=())
-                elif outcome.cache_key and is_pinned and _is_edited():
+                elif outcome.cache_key and is_pinned and is_edited():
                     outcome = replace(outcome, cache_key=())
             if outcome is None:
                 outcome = attempt.stopped()
@@ -224,18 +225,13 @@ def _enter_code(attempt: RunningAttempt) -> bool:
     """Import the run's pinned modules from now on, and return whether it has any. Raises StepFailure."""
     from graft.usercode.pinned_code import use_code  # lazy: a run without Python steps does not need it
 
+    workspace = attempt.assignment.workspace
     try:
-        if use_code(manifest := attempt.assignment.workspace.code):
+        if use_code(workspace.code, workspace.code_copy):
             attempt.resources.process_state.forget_imports()
     except TargetProblem as problem:
         raise StepFailure(problem.type, problem.message, problem.hint) from None
-    return bool(manifest)
-
-
-def _is_edited() -> bool:
-    from graft.usercode.pinned_code import is_edited
-
-    return is_edited()
+    return bool(workspace.code)
 
 
 def _is_check_verdict(action: Action, value: object) -> bool:

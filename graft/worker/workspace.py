@@ -28,7 +28,9 @@ class Workspace(msgspec.Struct, frozen=True, array_like=True):
     warning: str = ""  # for the step's log: why that environment is not used
     is_confined: bool = False  # the member has privileges that the run lacks, so it must not read files for its jobs
     is_read_only: bool = False  # `bundle` is the copy that all runs of the version use (`hosts = "shared"`)
-    code: bytes = b""  # the manifest of the run's pinned modules, if it has any
+    code: bytes = b""  # identifies the run's pinned modules, if it has any; without `code_copy`, their manifest
+    code_bundle: str = ""  # the hash of the bundle with its pinned code
+    code_copy: bytes = b""  # the directory into which that bundle was unpacked
 
     @property
     def ledger(self) -> str:

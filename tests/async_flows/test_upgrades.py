@@ -8,7 +8,7 @@ from attrs import evolve
 
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
-from graft.app.flows.bundles import pin_code
+from graft.app.flows.pinning import pin_next_to_flow
 from graft.app.flows.loading import compile_flow
 from graft.engine.driver import activations
 from graft.errors import Denied, Rejected, RunConflict
@@ -86,7 +86,7 @@ class Project:
             use_code(b"")
             COMPILED[name, params] = compile_flow(f"{self.directory}/shop.py:{name}")
         compiled = evolve(COMPILED[name, params], base=self.directory)
-        return compiled.plan, pin_code(compiled, str(self.directory), pytest.fail)
+        return compiled.plan, pin_next_to_flow(compiled, str(self.directory), pytest.fail)
 
     async def start(self, site, body, run_id="r", **options):
         plan, base = self.compile(body, **options)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -10,7 +11,7 @@ from graft.app.data_directory import is_served
 from graft.plan.calls import is_async
 from graft.plan.placement import external_executors
 from graft.plan.quantities import render_size
-from graft.usercode.environments.flow_base import FLOW_FILE_SINCE, with_code, with_flow_file
+from graft.usercode.environments.flow_base import CODE_BUNDLES_SINCE, FLOW_FILE_SINCE, with_flow_file
 from graft.usercode.environments.header import valid_header
 
 if TYPE_CHECKING:
@@ -40,17 +41,25 @@ async def prepare_base(
 
     check_project_executors(compiled, location)
     file = compiled.path
+    has_async = any(map(is_async, compiled.plan.blocks))
+    if has_async:
+        from graft.app.flows.pinning import pin_code, pin_next_to_flow, unpinned_warnings
+
+        for text in unpinned_warnings(compiled):
+            notify(f"warning: {text}")
     if no_bundle or not location.is_remote or not reads_files(compiled.plan):
         base = absolute_base(compiled.base)
-        if (
-            file
-            and (not location.is_remote or (no_bundle and valid_header(file)))
-            and await _records_flow_file(service)
-        ):
+        version = await _cluster_version(service) if file or has_async else 0
+        if file and (not location.is_remote or (no_bundle and valid_header(file))) and version >= FLOW_FILE_SINCE:
             base = with_flow_file(base, file.absolute())
-        if not location.is_remote and any(map(is_async, compiled.plan.blocks)):
-            base = pin_code(compiled, base, notify)
-        return Path(base)
+        if not has_async:
+            return Path(base)
+        if location.is_remote:
+            notify("warning: without a bundle, edits to the files on the members will affect the run")
+            return Path(base)
+        if version < CODE_BUNDLES_SINCE:
+            return Path(pin_next_to_flow(compiled, base, notify))
+        return Path(await pin_code(service, compiled, base, notify))
     from graft.client import Client
 
     assert isinstance(service, Client)
@@ -63,19 +72,6 @@ async def prepare_base(
     return Path(bundle.base)
 
 
-def pin_code(compiled: Compiled, base: str, notify: Callable[[str], None]) -> str:
-    """Store the modules that a flow imports, and return a base that refers to them."""
-    from graft.app.flows.pinning import project_modules
-    from graft.usercode.pinned_code import store_code
-
-    try:
-        modules = project_modules(compiled.plan, compiled.base)
-        return with_code(base, store_code(compiled.base, modules)) if modules else base
-    except OSError as error:
-        notify(f"warning: edits will affect the run, because its code cannot be pinned: {error}")
-        return base
-
-
 def check_project_executors(compiled: Compiled, location: Location) -> None:
     """Raise InvalidConfig if the flow runs locally, and its project cannot provide its executors."""
     if external_executors(compiled.plan) and not (location.is_remote or is_served(location.data)):
@@ -84,13 +80,14 @@ def check_project_executors(compiled: Compiled, location: Location) -> None:
         check_executors(compiled.plan, project=compiled.base)
 
 
-async def _records_flow_file(service: Service) -> bool:
+async def _cluster_version(service: Service) -> float:
+    """Return the cluster version of another process. This process supports everything."""
     if not service.is_remote:
-        return True
+        return math.inf
     from graft.client import Client
 
     assert isinstance(service, Client)
-    return (await service.status()).cluster_version >= FLOW_FILE_SINCE
+    return (await service.status()).cluster_version
 
 
 def describe_upload(bundle: SentBundle) -> list[str]:

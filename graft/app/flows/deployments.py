@@ -23,11 +23,15 @@ if TYPE_CHECKING:
 
 def deploy_warnings(compiled: Compiled, *, bundle: bool) -> Iterator[str]:
     """Describe what the flow depends on that is not part of its version."""
+    from graft.app.flows.pinning import unpinned_warnings
+
     if not reads_files(compiled.plan):
         return
     if not bundle:
         yield f"runs use the files in {compiled.base.resolve()}: edits apply at once, and a rollback does not undo them"
-    elif not is_switched_off():
+        return
+    yield from unpinned_warnings(compiled)
+    if not is_switched_off():
         declaration = find_declaration(compiled.base, compiled.path)
         if declaration is not None and declaration.venv and not declaration.has_lock:
             yield f"{declaration.venv} is not deployed; declare the dependencies in a script header or uv.lock"

@@ -40,9 +40,9 @@ from graft.plan.added_nodes import (
 from graft.plan.calls import is_async, is_function, needs_coroutine
 from graft.plan.placement import with_executor
 from graft.usercode.by_value.files import is_by_value, manifest_file
-from graft.usercode.environments.flow_base import base_code, base_directory
+from graft.usercode.environments.flow_base import base_code, base_directory, code_bundle
 from graft.worker.assignment import Assignment, Outcome
-from graft.worker.workspace import NO_WORKSPACE, Workspace
+from graft.worker.workspace import Workspace
 
 
 def added_plan(values: Values, scope: Scope, adds: bytes) -> bytes:
@@ -117,9 +117,10 @@ def _directory(base: str, relative: str) -> Path:
 @lru_cache(maxsize=256)
 def _workspace(base: str) -> Workspace:
     """Return the part of a run's workspace that its base determines."""
+    workspace = Workspace(code_bundle=code_bundle(base))
     if not (digest := base_code(base)):
-        return NO_WORKSPACE
-    return Workspace(code=bytes(manifest_file(Path(base_directory(base)).resolve(), digest)))
+        return workspace
+    return replace(workspace, code=bytes(manifest_file(Path(base_directory(base)).resolve(), digest)))
 
 
 class Assigner:

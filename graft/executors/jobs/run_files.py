@@ -190,8 +190,7 @@ class RunFiles:
         if self._bundle:
             return []
         files = [task_file(target, self._base) for target in targets_in(encode(self._origin.plan).decode())]
-        if code := self._workspace.code:
-            files += stored_files(Path(os.fsdecode(code)))
+        files += stored_files(self._workspace.code, self._workspace.code_copy)
         if (project := self.declaration) and project.has_lock:
             files += (Path(project.directory, name) for name in (declarations.LOCK_FILE, declarations.PROJECT_FILE))
         return list(map(str, files))

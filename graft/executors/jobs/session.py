@@ -249,6 +249,7 @@ class Session:
         scratch, bundle = root + start.workspace.scratch, start.workspace.bundle and root + start.workspace.bundle
         code = start.workspace.code and root + start.workspace.code
         workspace = replace(start.workspace, scratch=scratch, bundle=bundle, since_ns=mirror.since_ns, code=code)
+        workspace = replace(workspace, code_copy=workspace.code_copy and root + workspace.code_copy)
         return replace(
             request,
             start=replace(start, values=values, base=Path(f"{mirror.root}{files.base}"), workspace=workspace),

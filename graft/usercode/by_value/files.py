@@ -16,6 +16,9 @@ DIRECTORY: Final = ".graft-tasks"
 DIGEST_LENGTH: Final = 20
 _TARGET: Final = re.compile(rf"by_value_[0-9a-f]{{{DIGEST_LENGTH}}}:(\w+)")
 
+task_copies: Final[dict[str, Path]] = {}
+"""The copies of task files in the data directory, by file name (`graft.usercode.pinned_code`)."""
+
 
 class Header(msgspec.Struct, frozen=True):
     """The facts about a task that are available without loading it."""
@@ -44,8 +47,15 @@ def without_digests(text: str) -> str:
     return _TARGET.sub(r"\1", text)
 
 
-def task_file(target: str, base: Path) -> Path:
+def _original_file(target: str, base: Path) -> Path:
     return base / DIRECTORY / target.partition(":")[0]
+
+
+def task_file(target: str, base: Path) -> Path:
+    """Return the file from which to read a task: the one next to the flow, or a copy if that is gone."""
+    original = _original_file(target, base)
+    copy = task_copies.get(original.name)
+    return original if copy is None or original.exists() else copy
 
 
 def manifest_file(base: Path, digest: str) -> Path:
@@ -75,7 +85,7 @@ def read_pickle(target: str, base: Path) -> tuple[Header, bytes]:
 
 def write_task(target: str, base: Path, header: Header, data: bytes) -> None:
     """Store a task durably. Only its owner can read it, since variables may hold credentials. Raises OSError."""
-    write_file(task_file(target, base), msgspec.json.encode(header) + b"\n" + data, 0o600)
+    write_file(_original_file(target, base), msgspec.json.encode(header) + b"\n" + data, 0o600)
 
 
 def write_file(path: Path, content: bytes, mode: int) -> None:
