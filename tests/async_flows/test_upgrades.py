@@ -8,8 +8,8 @@ from attrs import evolve
 
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
-from graft.app.flows.pinning import pin_next_to_flow
 from graft.app.flows.loading import compile_flow
+from graft.app.flows.pinning import pin_next_to_flow
 from graft.engine.driver import activations
 from graft.errors import Denied, Rejected, RunConflict
 from graft.usercode.loaded_modules import unload_directory

@@ -5,9 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from attrs import evolve
 
 from graft.api.bundles import BundledFile, create_layout, reads_files, split_base
 from graft.app.analysis.deployment_changes import read_file, read_manifest
@@ -16,6 +19,7 @@ from graft.usercode.environments.declarations import find_declaration, is_switch
 from graft.usercode.environments.flow_base import base_directory
 
 if TYPE_CHECKING:
+    from graft.api.bundle_contents import BundleContents
     from graft.api.protocol import RunReader
     from graft.plan import Plan
     from graft_dsl import Compiled
@@ -35,6 +39,20 @@ def deploy_warnings(compiled: Compiled, *, bundle: bool) -> Iterator[str]:
         declaration = find_declaration(compiled.base, compiled.path)
         if declaration is not None and declaration.venv and not declaration.has_lock:
             yield f"{declaration.venv} is not deployed; declare the dependencies in a script header or uv.lock"
+
+
+def with_missing_modules(contents: BundleContents, compiled: Compiled, imported: Iterable[Path]) -> BundleContents:
+    """Add the local modules that a bundle lacks to its report. `imported` comes from `compile_flow`."""
+    from graft.app.flows.pinning import project_modules
+
+    modules = set(imported)
+    with suppress(OSError):
+        modules.update(project_modules(compiled.plan, compiled.base))  # a task may import others when it runs
+    root = compiled.base.resolve().joinpath(*(os.pardir for _ in Path(contents.subdirectory).parts)).resolve()
+    sent = {(root / file.path).resolve() for file in contents.files}
+    missing = {module.resolve() for module in modules} - sent
+    unreported = [str(module) for module in missing if not any(map(module.is_relative_to, contents.code))]
+    return evolve(contents, code=[*sorted(unreported), *contents.code])
 
 
 async def check_path_params(reader: RunReader, plan: Plan, base: str, params: Mapping[str, Any]) -> list[str]:

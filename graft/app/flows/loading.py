@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from graft.plan import Plan
     from graft.plan.signature import Signature
+    from graft.usercode.forked_resolver import ForkedResolver
     from graft_dsl import Compiled
     from graft_dsl.declarations import FlowDecl
     from graft_dsl.reader.sim_override import SimOverride
@@ -62,7 +63,12 @@ def is_deployed_name(target: str) -> bool:
 
 
 def compile_flow(
-    target: str, *, resolve_python: bool = True, splice: SimOverride | None = None, allow_outside: bool = False
+    target: str,
+    *,
+    resolve_python: bool = True,
+    splice: SimOverride | None = None,
+    allow_outside: bool = False,
+    imported: list[Path] | None = None,
 ) -> Compiled:
     """Compile the flow that `target` names.
 
@@ -71,6 +77,7 @@ def compile_flow(
         resolve_python: Import the referenced Python functions to check their signatures.
         splice: A replacement for the flow's `[sim]` table.
         allow_outside: Allow including files from outside the project.
+        imported: A list to which to add the files of the project's modules that compiling imported.
 
     Raises:
         UsageError: The file is missing or unreadable.
@@ -100,9 +107,26 @@ def compile_flow(
                 compiled = evolve(graft_dsl.compile_documents(build(python_flow, apart()), path, **options), path=file)
         except OSError as error:
             raise read_error(path, error) from error
+        if imported is not None and _has_python(compiled.plan):
+            imported += _imported_files(apart())
     if resolve_python:
         check_subflow_headers(_subflow_files(compiled.declared), file, environment())
     return compiled
+
+
+def _has_python(plan: Plan) -> bool:
+    from graft.plan.actions import PythonAction
+    from graft.plan.migration import nodes_of
+
+    return any(isinstance(node.action, PythonAction) for block in plan.blocks for node in nodes_of(block))
+
+
+def _imported_files(resolver: ForkedResolver) -> list[Path]:
+    """Return the project's modules that the resolver's process has imported, and did not inherit from this one."""
+    from graft.usercode.source_tracking import modules_in
+
+    locations = set(resolver.call(modules_in, "", description="listing the imported modules").values())
+    return [Path(location) for location in locations - set(modules_in("").values()) if os.path.isfile(location)]
 
 
 def _subflow_files(root: FlowDecl) -> Iterator[Path]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from functools import partial
+from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any, cast
 
@@ -24,7 +25,7 @@ from graft.app.analysis.deployment_changes import (
 )
 from graft.app.data_directory import is_served
 from graft.app.flows.bundles import check_project_executors, describe_skipped
-from graft.app.flows.deployments import deploy_warnings
+from graft.app.flows.deployments import deploy_warnings, with_missing_modules
 from graft.app.flows.executors import choose_executor
 from graft.app.flows.loading import compile_flow
 from graft.app.interrupts import Interrupts
@@ -115,10 +116,13 @@ def _package(
     """Compile and package a flow, and print its warnings."""
     from graft_dsl import render
 
-    compiled = compile_flow(flow, allow_outside=allow_outside)
+    imported: list[Path] = []
+    compiled = compile_flow(flow, allow_outside=allow_outside, imported=imported)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     check_project_executors(compiled, location)
     request, contents = package_flow(compiled, bundle=not no_bundle)
+    if not no_bundle:
+        contents = with_missing_modules(contents, compiled, imported)
     if compiled.warnings:
         paint = Paint.of(sys.stderr)
         note(paint.adopt(render(compiled.warnings, color=paint.on)))

@@ -1,0 +1,36 @@
+"""`graft deploy` warns about the local modules that a flow imports, but that are not in its bundle."""
+
+import pytest
+
+FLOW = """
+    import os, sys
+    from graft import flow, task
+    import sibling
+    {top}
+
+    @task
+    def rate():
+        {body}
+
+    @flow
+    async def quote():
+        return await rate()
+"""
+IMPORTS = {
+    "at the top": ("sys.path.append(os.environ['LIBRARY']); import rates", "pass"),
+    "in a task": ("sys.path.append(os.path.join(os.path.dirname(__file__), '../library'))", "import rates"),
+}
+
+
+@pytest.mark.parametrize("place", IMPORTS)
+def test_a_module_outside_the_bundle_is_reported_until_it_is_included(graft, write, tmp_path, monkeypatch, place):
+    top, body = IMPORTS[place]
+    write("project/flows/quotes.py", FLOW.format(top=top, body=body))
+    write("project/flows/sibling.py", "")
+    module = write("project/library/rates.py", "RATE = 2")
+    monkeypatch.setenv("LIBRARY", str(module.parent))
+    result = graft("deploy", "project/flows/quotes.py")
+    assert result.code == 0, result.err
+    assert f"skipped Python code that the flow may import: {module} (" in result.err
+    write("project/.graftignore", "")
+    assert "skipped" not in graft("deploy", "project/flows/quotes.py").err
