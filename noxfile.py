@@ -23,7 +23,7 @@ nox.options.error_on_missing_interpreters = False
 nox.options.sessions = ["lint", "layers", "types", "pure"]
 
 PYTHON = ["graft", "dsl", "tests", "examples", "fuzz", "docs", "noxfile.py"]
-PYTHONS = ["3.11", "3.12", "3.13", "3.14"]
+PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
 SMOKE = ["tests/transport/test_loop.py", "tests/house/test_pythons.py"]
 DIST = Path("dist")
 STATIC = Path("graft/web/static")

@@ -1,4 +1,4 @@
-"""Compatibility patches for trio-asyncio on Python 3.11 to 3.14. Always import it from here.
+"""Compatibility patches for trio-asyncio on Python 3.11 to 3.15. Always import it from here.
 
 The patches use private APIs of asyncio, trio-asyncio and grpclib, so pyproject.toml bounds their versions and
 tests/transport/test_loop.py covers each one:

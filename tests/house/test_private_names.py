@@ -38,7 +38,7 @@ def test_the_attribute_exists(name):
 @pytest.mark.parametrize("module", VARIABLES)
 def test_the_module_assigns_the_variables(module):
     source = Path(inspect.getfile(pkgutil.resolve_name(module))).read_text()
-    assert [name for name in VARIABLES[module] if not re.search(rf"\b{name}\b.* = ", source)] == []
+    assert [name for name in VARIABLES[module] if not re.search(rf"\b{name}\b(.*,\n)*.* = ", source)] == []
 
 
 def test_httpx2_logs_to_the_logger_that_is_filtered():
