@@ -28,6 +28,7 @@ from graft.plan.pools import Concurrency, DeclaredPool
 from graft.plan.records import Block, Cache, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.state import StateField
 from graft.plan.validators import VALIDATORS_SINCE, has_validators
+from graft.version import __version__
 
 FORMAT = 1
 
@@ -85,6 +86,10 @@ INNER = ("check", "undo")
 _encoder = msgspec.json.Encoder(order="sorted")
 
 
+class _UnknownFields(ValueError):
+    """A record has keys that this release does not know."""
+
+
 def encode(plan: Plan) -> bytes:
     """Encode a plan as canonical JSON."""
     return _encoder.encode({"format": FORMAT, "plan": _plan_document(plan)})
@@ -135,6 +140,9 @@ def decode(data: bytes) -> Plan:
         raise PlanError(f"not a plan: missing key {error}") from error
     except RecursionError:
         raise PlanError("not a plan: it is nested too deeply") from None
+    except _UnknownFields as error:
+        hint = f"it may come from a newer release: upgrade the Graft that has read it, which is {__version__}"
+        raise PlanError(f"not a plan: {error}", hint=hint) from error
     except (TypeError, ValueError, AttributeError, IndexError) as error:
         raise PlanError(f"not a plan: {error}") from error
 
@@ -271,7 +279,7 @@ def _make(record: Any, document: dict[str, Any], **replaced: Any) -> Any:
     """
     checks = _field_checks(record)
     if unknown := document.keys() - checks.keys() - {"kind"}:
-        raise ValueError(f"{record.__name__} has no {', '.join(sorted(unknown))}")
+        raise _UnknownFields(f"{record.__name__} has no {', '.join(sorted(unknown))}")
     values = {}
     added = ADDED_FIELDS.get(record, {})
     for name, (hint, default) in checks.items():

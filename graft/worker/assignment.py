@@ -74,6 +74,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     may_spill: bool = False  # its values may be in the blob store
     may_tag: bool = True  # every member can read typed values
     may_hint: bool = True  # every member can read type hints
+    rules: int | None = None  # the version of the engine's rules; set only on the member
     limits_payloads: bool = False  # codec payloads count toward `max_result_bytes`
     job: JobHandle | None = None  # set if it runs on an external executor
     may_read: Callable[[str], bool] = lambda sha256: True  # whether its namespace owns a blob; set only on the member

@@ -7,26 +7,31 @@ import pytest
 import trio
 
 from graft.dispatch.jobs.runner import _outcome_of
+from graft.engine.commands import rules_for
 from graft.executors.jobs.command import WRONG_VERSION
 from graft.executors.tracking.records import Verdict
 from graft.plan import ErrorRecord
-from tests.compatibility.releases import PREVIOUS, check_out
+from tests.compatibility.releases import PREVIOUS, THIRD, check_out
 from tests.executors.jobs.test_job_transport import jobs  # noqa: F401
 from tests.support.attempts import value
+from tests.support.matrices import release_except
 
 
 @pytest.mark.slow
-async def test_the_previous_release_runs_jobs_until_the_upgrade_is_finalized(jobs, tmp_path):  # noqa: F811
-    check_out(PREVIOUS, release := tmp_path / "release")
-    variables = os.environ | {"PYTHONPATH": f"{release}:{release / 'dsl'}"}
+@pytest.mark.parametrize(
+    ("release", "number", "version"), release_except([(PREVIOUS, "0.3.0", 12), (THIRD, "0.2.0", 11)], in_ci=[0])
+)
+async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, number, version, jobs, tmp_path):  # noqa: F811
+    check_out(release, code := tmp_path / "release")
+    variables = os.environ | {"PYTHONPATH": f"{code}:{code / 'dsl'}"}
 
-    job, assignment = await jobs.stage("echo done", {"may_hint": False})
+    job, assignment = await jobs.stage("echo done", {"rules": rules_for(version), "may_hint": version >= 12})
     await trio.run_process(job.command, env=variables)
     assert value(await jobs.collect(job, assignment)) == "done"
 
-    job, _ = await jobs.stage("echo done", {"may_hint": True})
+    job, _ = await jobs.stage("echo done", {"rules": rules_for(version + 1)})
     process = await trio.run_process(job.command, env=variables, capture_stderr=True, check=False)
-    assert (process.returncode, b"but found 0.2.0" in process.stderr) == (WRONG_VERSION, True)
+    assert (process.returncode, f"but found {number}" in process.stderr.decode()) == (WRONG_VERSION, True)
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,13 @@
-"""A released server rejects a plan whose features it would otherwise ignore."""
+"""A release rejects a plan whose features it would otherwise ignore."""
 
 import pytest
+import trio
 
-from graft.errors import GraftError
+from graft.errors import GraftError, PlanError
+from graft.plan.codec import decode, encode_for_client
 from graft_dsl import compile_text
 from tests.compatibility.releases import open_mixed_fleet
+from tests.support.forking import graft_command
 
 FLOW = 'graft = 1\nname = "new"\n[nodes.a]\nrun = "true"\n'
 FEATURES = {"anomaly": '[on.anomaly]\nrun = "true"', "affinity": 'affinity.spread = "members"'}
@@ -20,3 +23,29 @@ async def test_the_second_release_rejects_new_features(second, tmp_path):
                 plan = compile_text(FLOW + text, filename="flow.toml", base=tmp_path).plan
                 with pytest.raises(GraftError, match=f"has no {name}"):
                     await client.start(plan, base=tmp_path)
+
+
+def test_a_plan_with_an_unknown_field_asks_for_an_upgrade(tmp_path):
+    data = encode_for_client(compile_text(FLOW, filename="flow.toml", base=tmp_path).plan)
+    with pytest.raises(PlanError, match=r"RunAction has no future\n.*newer release: upgrade"):
+        decode(data.replace(b'"action":{', b'"action":{"future":1,'))
+
+
+@pytest.mark.release
+async def test_a_deployed_async_flow_starts_from_the_clients_that_know_async_flows(previous, third, tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (project / "flow.py").write_text("import graft\n@graft.flow\nasync def one() -> int:\n    return 1\n")
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a")
+        await fleet.all_live()
+
+        async def call(program, *arguments):
+            command = [*program, *arguments, *fleet.flags()]
+            return await trio.run_process(command, cwd=tmp_path, capture_stdout=True, capture_stderr=True, check=False)
+
+        assert (await call(graft_command(), "deploy", "project")).returncode == 0
+        assert (await call(previous, "run", "one", "--id=started")).stdout == b'{"result": 1}\n'
+        refused = await call(third, "run", "one", "--id=refused")
+        assert refused.stderr == b"error: not a plan: PythonAction has no role\n"  # The manual explains this message.
+        async with fleet.client() as client:
+            assert [run.run_id for run in await client.list()] == ["started"]

@@ -212,6 +212,7 @@ class Assigner:
             may_spill=self._limits.may_spill,
             may_tag=self._limits.may_tag,
             may_hint=self._limits.may_hint,
+            rules=state.meta.rules,
             limits_payloads=bool(self._limits.configured),
             hidden=lookup.secrets(),
             state=flow.state if is_regular else (),

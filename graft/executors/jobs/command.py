@@ -12,8 +12,8 @@ NO_STORE: Final = 69
 WRONG_VERSION: Final = 76
 NO_GRAFT: Final = 78
 
-PREVIOUS_RELEASE: Final = "0.2.0"
-"""Its runner can read the requests of a cluster whose upgrade has not been finalized."""
+EARLIER_RELEASES: Final = {"0.3.0": 9, "0.2.0": 8}
+"""The latest engine rules that each one knows. Its runner serves a cluster until that has later ones."""
 
 _BOOTSTRAP: Final = f"""\
 import sys
@@ -27,8 +27,14 @@ except (ImportError, SyntaxError) as error:
  sys.stderr.write("%s cannot import Graft: %s\\n" % (sys.executable, error)); sys.exit({NO_GRAFT})
 main()"""
 """Any Python can run this, so that a wrong installation has a distinct exit code."""
-_CURRENT_BOOTSTRAP: Final = _BOOTSTRAP.replace("VERSIONS", repr([__version__]))
-_UPGRADE_BOOTSTRAP: Final = _BOOTSTRAP.replace("VERSIONS", repr([__version__, PREVIOUS_RELEASE]))
+
+
+def _bootstrap(rules: int | None) -> str:
+    earlier = [release for release, latest in EARLIER_RELEASES.items() if rules is not None and rules <= latest]
+    return _BOOTSTRAP.replace("VERSIONS", repr([__version__, *earlier]))
+
+
+_BOOTSTRAPS: Final = frozenset(map(_bootstrap, (None, *EARLIER_RELEASES.values())))
 
 _INSTALL: Final = f"install graft-flow=={__version__} there, or change the executor's `python`"
 _EXPLANATIONS: Final = {
@@ -41,9 +47,9 @@ _EXPLANATIONS: Final = {
 }
 
 
-def runner_command(python: str, store: str, owner: str, key: str, *, is_upgrading: bool = False) -> tuple[str, ...]:
-    """Return the command that runs one job. During an upgrade, it accepts `PREVIOUS_RELEASE` too."""
-    return (python, "-c", _UPGRADE_BOOTSTRAP if is_upgrading else _CURRENT_BOOTSTRAP, store, owner, key)
+def runner_command(python: str, store: str, owner: str, key: str, *, rules: int | None = None) -> tuple[str, ...]:
+    """Return the command that runs one job. It also accepts the earlier releases that know the cluster's `rules`."""
+    return (python, "-c", _bootstrap(rules), store, owner, key)
 
 
 def reusable_command(command: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]] | None:
@@ -52,7 +58,7 @@ def reusable_command(command: Sequence[str]) -> tuple[tuple[str, ...], tuple[str
     A reusable runner reads one line `{"arguments": […], "variables": {…}}` per job, and writes a line with its exit
     code. It exits at the end of its input, or on SIGTERM.
     """
-    is_runner = tuple(command[1:3]) in (("-c", _CURRENT_BOOTSTRAP), ("-c", _UPGRADE_BOOTSTRAP))
+    is_runner = len(command) > 2 and command[1] == "-c" and command[2] in _BOOTSTRAPS
     return (tuple(command[:3]), tuple(command[3:])) if is_runner else None
 
 

@@ -103,7 +103,7 @@ class JobTransport:
         for pattern in self._passed:
             names = (name for name in origin.variables if fnmatchcase(name, pattern) and not name.startswith("GRAFT_"))
             variables |= {name: origin.variables[name] for name in names}
-        command = runner_command(self._python, self._store.url, self._owner, key, is_upgrading=not assignment.may_hint)
+        command = runner_command(self._python, self._store.url, self._owner, key, rules=assignment.rules)
         label = f"{assignment.run_id} {assignment.path}"
         job = Job(key, self._owner, label, command, variables, dict(node.resources), dict(node.executor_options))
         stage = partial(self._stage, key, request, run, time.monotonic(), node, assignment.may_read)
