@@ -1,4 +1,4 @@
-"""Exactly-once database steps, for sqlite3, psycopg 3 and SQLAlchemy sessions.
+"""Exactly-once database steps, for sqlite3, psycopg 3, SQLAlchemy and Django.
 
 A step runs at least once, because Graft's log and the user's database cannot commit together. So the database keeps
 its own record: one transaction claims a row for the step, runs the user's function and stores its result in that row.
@@ -17,6 +17,9 @@ set             NULL     The function ended the transaction itself, so only an o
 empty           NULL     An undo found that the step had not committed, and now it never will.
 ==============  =======  ==================================================================================
 
+On PostgreSQL, the function may change the search path or the role. The result is therefore written to the table that
+has the claim, by its qualified name, and in the role that made the claim.
+
 The protocol is written once, as coroutines. With a synchronous driver they never suspend, so they need no event loop.
 No driver is imported here before the caller has passed one of its connections.
 """
@@ -24,6 +27,7 @@ No driver is imported here before the caller has passed one of its connections.
 from __future__ import annotations
 
 import hashlib
+import importlib
 import inspect
 import re
 import sys
@@ -57,7 +61,8 @@ Arguments = TypeVarTuple("Arguments")
 MAX_RESULT_BYTES: Final = 1 << 20
 MAX_CLAIMS: Final = 5  # the table may be missing, and then an overlapping attempt may win
 
-_CREATE: Final = """CREATE TABLE IF NOT EXISTS graft_transactions (
+_TABLE: Final = "graft_transactions"
+_CREATE: Final = """CREATE TABLE IF NOT EXISTS {table} (
     id TEXT PRIMARY KEY,
     run_id TEXT NOT NULL,
     step_key TEXT NOT NULL,
@@ -67,19 +72,23 @@ _CREATE: Final = """CREATE TABLE IF NOT EXISTS graft_transactions (
 )"""
 _LOCK_CREATION: Final = "SELECT pg_advisory_xact_lock(444300617332)"  # "graft" in ASCII
 _INSERT: Final = (
-    "INSERT INTO graft_transactions (id, run_id, step_key, call_digest, result, recorded_at) "
+    "INSERT INTO {table} (id, run_id, step_key, call_digest, result, recorded_at) "
     "VALUES (:id, :run_id, :step_key, :call_digest, :result, :recorded_at) ON CONFLICT (id) "
 )
 _CLAIM: Final = _INSERT + "DO NOTHING"
 # Under SERIALIZABLE, an UPDATE would take predicate locks, and so make unrelated steps conflict.
 _RECORD: Final = _INSERT + "DO UPDATE SET result = excluded.result"
-_SELECT: Final = "SELECT call_digest, result FROM graft_transactions WHERE id = :id"
-_PRUNE: Final = (
-    "DELETE FROM graft_transactions WHERE recorded_at < :cutoff AND (result IS NOT NULL OR call_digest = '')"
-)
+_SELECT: Final = "SELECT call_digest, result FROM {table} WHERE id = :id"
+_PRUNE: Final = "DELETE FROM {table} WHERE recorded_at < :cutoff AND (result IS NOT NULL OR call_digest = '')"
+_SELECT_SETTINGS: Final = f"""SELECT (
+    SELECT CAST(nspname AS TEXT) FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
+    WHERE pg_class.oid = to_regclass('{_TABLE}')
+), current_setting('search_path'), current_setting('role')"""
+_SET_LOCAL_ROLE: Final = "SELECT set_config('role', :role, true)"
+_SET_SEARCH_PATH: Final = "SELECT set_config('search_path', :search_path, false)"
 
 # PostgreSQL's SQLSTATE, and the start of SQLite's message.
-_NO_TABLE: Final = ("42P01", "no such table: graft_transactions")
+_NO_TABLE: Final = ("42P01", f"no such table: {_TABLE}")
 _NO_SAVEPOINT: Final = ("3B001", "no such savepoint")
 _SERIALIZATION_FAILURE: Final = ("40001",)
 
@@ -101,6 +110,7 @@ def transact(
     /,
     *args: *Arguments,
     name: str = "",
+    schema: str | None = None,
 ) -> T:
     """Call `body(connection, *args)` in a transaction that commits once, however often the step runs.
 
@@ -109,11 +119,13 @@ def transact(
 
     Args:
         ctx: The step's context.
-        connection: A `sqlite3.Connection`, a `psycopg.Connection`, or a SQLAlchemy `Session` for either database. It
-            must be neither in a transaction nor in autocommit mode.
+        connection: A connection of sqlite3, psycopg, SQLAlchemy or Django, or a SQLAlchemy `Session` or
+            `scoped_session`. It must not be in a transaction, nor, except for Django's, in autocommit mode.
         body: A module-level function that does not commit or roll back.
         args: Its further arguments, which must be storable and equal on every attempt.
         name: A name that distinguishes this transaction from the step's others.
+        schema: The PostgreSQL schema of the table. By default, the connection's search path decides, and so must be
+            the same on every attempt.
 
     Returns:
         The recorded result, with its exact types.
@@ -121,7 +133,7 @@ def transact(
     Raises:
         TransactionError: An argument or the result is unsuitable, or the record does not match this call.
     """
-    return cast("T", _run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name)))
+    return cast("T", _run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name, schema)))
 
 
 async def atransact(
@@ -131,12 +143,13 @@ async def atransact(
     /,
     *args: *Arguments,
     name: str = "",
+    schema: str | None = None,
 ) -> T:
-    """Like `transact`, for an async `body` and a `psycopg.AsyncConnection` or a SQLAlchemy `AsyncSession`."""
-    return cast("T", await _transact(ctx, _adapt(connection, is_async=True), body, args, name))
+    """Like `transact`, for an async `body` and an async connection or session of psycopg or SQLAlchemy."""
+    return cast("T", await _transact(ctx, _adapt(connection, is_async=True), body, args, name, schema))
 
 
-def has_committed(ctx: Context, connection: object, /, *, name: str = "") -> bool:
+def has_committed(ctx: Context, connection: object, /, *, name: str = "", schema: str | None = None) -> bool:
     """Return whether the step that is being undone committed its transaction.
 
     An interrupted step is undone whether or not it did. This waits for a transaction that is still open, and after it
@@ -146,29 +159,32 @@ def has_committed(ctx: Context, connection: object, /, *, name: str = "") -> boo
         ctx: The context of the step's undo.
         connection: A connection to the step's database, as for `transact`.
         name: The name that the step passed to `transact`.
+        schema: The schema that the step passed to `transact`.
 
     Raises:
         TransactionError: The caller is not an undo, the connection is unsuitable, or the outcome is unknown.
     """
-    return _run_sync(_has_committed(ctx, _adapt(connection, is_async=False), name))
+    return _run_sync(_has_committed(ctx, _adapt(connection, is_async=False), name, schema))
 
 
-async def ahas_committed(ctx: Context, connection: object, /, *, name: str = "") -> bool:
-    """Like `has_committed`, for a `psycopg.AsyncConnection` or a SQLAlchemy `AsyncSession`."""
-    return await _has_committed(ctx, _adapt(connection, is_async=True), name)
+async def ahas_committed(ctx: Context, connection: object, /, *, name: str = "", schema: str | None = None) -> bool:
+    """Like `has_committed`, for an async connection or session of psycopg or SQLAlchemy."""
+    return await _has_committed(ctx, _adapt(connection, is_async=True), name, schema)
 
 
-def prune(connection: object, /, *, older_than: timedelta) -> int:
+def prune(connection: object, /, *, older_than: timedelta, schema: str | None = None) -> int:
     """Delete old records, except for those whose outcome is unknown, and return their number.
 
     Args:
         connection: A connection, as for `transact`.
         older_than: The age of the records to delete. It must exceed the time for which a run can be resumed, retried
             or undone, because a step without a record runs again.
+        schema: The schema of the table, as for `transact`.
     """
     if not isinstance(older_than, timedelta) or older_than <= timedelta(0):
         raise TransactionError(f"`older_than` must be a positive timedelta, not {older_than!r}")
-    return _run_sync(_prune(_adapt(connection, is_async=False), int(time.time() - older_than.total_seconds())))
+    cutoff = int(time.time() - older_than.total_seconds())
+    return _run_sync(_prune(_adapt(connection, is_async=False), cutoff, schema))
 
 
 # The protocol
@@ -179,49 +195,66 @@ class _Record(NamedTuple):
     result: str | None
 
 
+class _Settings(NamedTuple):
+    """The state of a PostgreSQL session that decides which table a statement uses, and whether it may."""
+
+    schema: str | None = None  # in which the search path finds the table
+    search_path: str = ""
+    role: str = ""
+
+
 class _TransactionEnded(Exception):
     """The body has committed or rolled back, and may have committed more since."""
 
 
-async def _transact(ctx: Context, driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...], name: str) -> Any:
+async def _transact(
+    ctx: Context, driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...], name: str, schema: str | None
+) -> Any:
     _check_context(ctx)
     _check_body(body)
+    table = _table_name(driver, schema)
     row = _make_row(ctx, ctx.idempotency_key, name, _call_digest(body, args))
     with _reserve_name(ctx, name), _reserve_connection(driver):
         try:
-            async with _claim(driver, row) as record:
+            async with _claim(driver, table, row) as record:
                 if record is not None:
-                    return _decode(_recorded_result(row, record))
-                data = _encode(await _call_body(driver, body, args), "the result")
-                if len(data) > MAX_RESULT_BYTES:
-                    message = f"the result takes {len(data)} bytes; the limit is {MAX_RESULT_BYTES}"
-                    raise TransactionError(message, hint="return the ids of rows instead of their content")
-                result = _decode(data.decode())  # so that a retry is known to be able to
-                await driver.execute(_RECORD, row | {"result": data.decode()})
-                return result
+                    return _decode(_recorded_result(table, row, record))
+                before = await _read_settings(driver)
+                table = _table_name(driver, schema or before.schema)
+                text = _encode_result(await _call_body(driver, body, args))
+                result = _decode(text)  # so that a retry is known to be able to
+                after = await _read_settings(driver)
+                await _switch_role(driver, after.role, before.role)
+                await driver.execute(_RECORD.format(table=table), row | {"result": text})
+                await _switch_role(driver, before.role, after.role)  # for the body's deferred triggers
         except _TransactionEnded as ended:
-            async with _claim(driver, row):  # noqa: ASYNC120 - a rollback has removed the claim
+            async with _claim(driver, table, row):  # noqa: ASYNC120 - a rollback has removed the claim
                 pass
-            raise _unknown_outcome(row) from ended.__cause__
+            raise _unknown_outcome(table, row) from ended.__cause__
+        if schema is None and after.schema != before.schema:
+            await _restore_search_path(driver, before)
+        return result
 
 
-async def _has_committed(ctx: Context, driver: _Driver, name: str) -> bool:
+async def _has_committed(ctx: Context, driver: _Driver, name: str, schema: str | None) -> bool:
     _check_context(ctx)
     if not ctx.undoes_key:
         raise TransactionError("`has_committed` works only in an undo", hint="`transact` already skips a repeat")
+    table = _table_name(driver, schema)
     row = _make_row(ctx, ctx.undoes_key, name, call_digest="")
     with _reserve_connection(driver):
-        async with _claim(driver, row) as record:
+        async with _claim(driver, table, row) as record:
             if record is not None and record.call_digest and record.result is None:
-                raise _unknown_outcome(row)
+                raise _unknown_outcome(table, row)
             return record is not None and record.result is not None
 
 
-async def _prune(driver: _Driver, cutoff: int) -> int:
+async def _prune(driver: _Driver, cutoff: int, schema: str | None) -> int:
+    statement = _PRUNE.format(table=_table_name(driver, schema))
     with _reserve_connection(driver):
         try:
             async with driver.transaction():
-                return int((await driver.execute(_PRUNE, {"cutoff": cutoff})).rowcount)
+                return int((await driver.execute(statement, {"cutoff": cutoff})).rowcount)
         except Exception as error:
             if _is_error(error, _NO_TABLE):
                 return 0
@@ -229,7 +262,7 @@ async def _prune(driver: _Driver, cutoff: int) -> int:
 
 
 @asynccontextmanager
-async def _claim(driver: _Driver, row: dict[str, Any]) -> AsyncIterator[_Record | None]:
+async def _claim(driver: _Driver, table: str, row: dict[str, Any]) -> AsyncIterator[_Record | None]:
     """Open a transaction that inserts `row`, and yield None, or else the record that has its id.
 
     The table is created only once it proves to be missing, so a role that may not create tables can use one.
@@ -239,11 +272,11 @@ async def _claim(driver: _Driver, row: dict[str, Any]) -> AsyncIterator[_Record 
         try:
             async with driver.transaction():
                 record = None
-                if (await driver.execute(_CLAIM, row)).rowcount != 1:
-                    found = await _resolve((await driver.execute(_SELECT, row)).fetchone())
-                    if found is None:
+                if (await driver.execute(_CLAIM.format(table=table), row)).rowcount != 1:
+                    found = await _fetch_row(driver, _SELECT.format(table=table), row)
+                    if not found:
                         raise TransactionError(f"the record of `{row['step_key']}` was deleted while it was being read")
-                    record = _Record(*(part.decode() if isinstance(part, bytes) else part for part in found))
+                    record = _Record(*found)
                 is_claimed = True
                 yield record
                 return
@@ -256,7 +289,44 @@ async def _claim(driver: _Driver, row: dict[str, Any]) -> AsyncIterator[_Record 
             async with driver.transaction():
                 if driver.is_postgresql:  # where concurrent `IF NOT EXISTS` statements collide in the catalog
                     await driver.execute(_LOCK_CREATION, {})
-                await driver.execute(_CREATE, {})
+                await driver.execute(_CREATE.format(table=table), {})
+
+
+async def _fetch_row(driver: _Driver, statement: str, parameters: dict[str, Any]) -> list[Any]:
+    """Return the columns of a query's first row, or an empty list if it has no rows."""
+    row = await _resolve((await driver.execute(statement, parameters)).fetchone())
+    return [column.decode() if isinstance(column, bytes) else column for column in row or ()]
+
+
+def _table_name(driver: _Driver, schema: str | None) -> str:
+    """Return the table's name in SQL, without any character that a driver could take for a placeholder."""
+    if schema is None:
+        return _TABLE
+    if not (isinstance(schema, str) and schema):
+        raise TransactionError(f"`schema` must be the name of a schema, not {schema!r}")
+    if not driver.is_postgresql:
+        raise TransactionError("`schema` is only for PostgreSQL", hint="omit it")
+    escaped = re.sub(r'[\\":%]', lambda match: f"\\{ord(match[0]):04X}", schema)
+    return f'"{schema}".{_TABLE}' if escaped == schema else f'U&"{escaped}".{_TABLE}'
+
+
+async def _read_settings(driver: _Driver) -> _Settings:
+    return _Settings(*await _fetch_row(driver, _SELECT_SETTINGS, {})) if driver.is_postgresql else _Settings()
+
+
+async def _switch_role(driver: _Driver, current: str, role: str) -> None:
+    if role != current:
+        await driver.execute(_SET_LOCAL_ROLE, {"role": role})
+
+
+async def _restore_search_path(driver: _Driver, before: _Settings) -> None:
+    """Revert a body's `SET search_path`, or else a repeat on this connection would look for the record elsewhere.
+
+    Only after the commit can it be told from `SET LOCAL`. No caller can rely on it, since a repeat skips the body.
+    """
+    async with driver.transaction():
+        if (await _read_settings(driver)).search_path != before.search_path:
+            await driver.execute(_SET_SEARCH_PATH, {"search_path": before.search_path})
 
 
 async def _call_body(driver: _Driver, body: Callable[..., Any], args: tuple[Any, ...]) -> Any:
@@ -270,7 +340,7 @@ async def _call_body(driver: _Driver, body: Callable[..., Any], args: tuple[Any,
             raise TransactionError("`atransact` takes an `async def`, and `transact` takes a `def`")
         result = await _resolve(result)
     except Exception as error:
-        if not hasattr(getattr(error, "orig", error), "sqlite_errorcode"):  # after which SQLite may roll back by itself
+        if not hasattr(_driver_error(error), "sqlite_errorcode"):  # after which SQLite may roll back by itself
             try:
                 await driver.execute("ROLLBACK TO graft_claim", {})  # noqa: ASYNC120 - cancellation takes precedence
             except Exception as failure:
@@ -307,11 +377,11 @@ def _call_digest(body: Callable[..., Any], args: tuple[Any, ...]) -> str:
     return hashlib.sha256(without_digests(call.decode()).encode()).hexdigest()
 
 
-def _recorded_result(row: dict[str, Any], record: _Record) -> str:
+def _recorded_result(table: str, row: dict[str, Any], record: _Record) -> str:
     if not record.call_digest:
         raise TransactionError(f"`{row['step_key']}` has been undone, so it can no longer commit")
     if record.result is None:
-        raise _unknown_outcome(row)
+        raise _unknown_outcome(table, row)
     if record.call_digest != row["call_digest"]:
         raise TransactionError(
             f"`{row['step_key']}` has already committed with another function or other arguments",
@@ -320,11 +390,11 @@ def _recorded_result(row: dict[str, Any], record: _Record) -> str:
     return record.result
 
 
-def _unknown_outcome(row: dict[str, Any]) -> TransactionError:
+def _unknown_outcome(table: str, row: dict[str, Any]) -> TransactionError:
     return TransactionError(
         f"the body of `{row['step_key']}` committed or rolled back by itself, so it may be partly applied",
-        hint=f"in a body, {_BODY_HINT}. To run it again, revert its changes and "
-        f"DELETE FROM graft_transactions WHERE id = '{row['id']}'",
+        hint=f"in a body, {_BODY_HINT}. Give pandas' `to_sql` a SQLAlchemy connection, since it commits one of "
+        f"sqlite3. To run the step again, revert its changes and DELETE FROM {table} WHERE id = '{row['id']}'",
     )
 
 
@@ -347,6 +417,14 @@ def _encode(value: Any, subject: str, order: Any = None) -> bytes:
         raise TransactionError(f"{subject}{error.path} {error.message}", hint=error.hint) from None
     except ValueError as error:  # such as a lone surrogate
         raise TransactionError(f"{subject} cannot be stored: {error}") from None
+
+
+def _encode_result(result: Any) -> str:
+    data = _encode(result, "the result")
+    if len(data) > MAX_RESULT_BYTES:
+        message = f"the result takes {len(data)} bytes; the limit is {MAX_RESULT_BYTES}"
+        raise TransactionError(message, hint="return the ids of rows instead of their content")
+    return data.decode()
 
 
 def _decode(text: str) -> Any:
@@ -393,8 +471,17 @@ def _reserve(reserved: set[object], key: object, message: str, hint: str) -> Non
         reserved.add(key)
 
 
+def _driver_error(error: Exception) -> BaseException:
+    """Return the error that SQLAlchemy or Django has wrapped, or else `error`."""
+    is_django = isinstance(error, getattr(sys.modules.get("django.db"), "Error", ()))
+    original = error.__cause__ if is_django else getattr(error, "orig", None)
+    return original if isinstance(original, BaseException) else error
+
+
 def _is_error(error: Exception, signs: tuple[str, ...]) -> bool:
-    original = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's
+    original = _driver_error(error)
+    if original.args and isinstance(fields := original.args[0], dict):  # pg8000 passes on those of the server's message
+        return str(fields.get("C")).startswith(signs)
     return str(getattr(original, "sqlstate", None) or getattr(original, "pgcode", None) or original).startswith(signs)
 
 
@@ -429,13 +516,16 @@ class _Driver(Protocol):
 
 
 def _adapt(connection: object, *, is_async: bool) -> _Driver:
+    for module, name, resolve in _PROXIES:
+        if isinstance(connection, getattr(sys.modules.get(module), name, ())):
+            connection = resolve(connection)
     for module, name, adapter in _DRIVERS:
         if isinstance(connection, getattr(sys.modules.get(module), name, ())):
             if name.startswith("Async") != is_async:
                 hint = "`atransact` and `ahas_committed` take async connections, and the other functions do not"
                 raise TransactionError(f"a {name} is {'not ' * is_async}asynchronous", hint=hint)
             return adapter(connection, is_async)
-    hint = "pass a sqlite3 or psycopg 3 connection, or a SQLAlchemy session"
+    hint = "pass a connection of sqlite3, psycopg 3, SQLAlchemy or Django, or a SQLAlchemy session"
     raise TransactionError(f"a {class_name(type(connection))} is not a supported connection", hint=hint)
 
 
@@ -451,6 +541,29 @@ def _check_manual_commit(connection: Any) -> None:
     if is_sqlite_autocommit or getattr(connection, "autocommit", None) is True:
         hint = "connect without `autocommit`, `isolation_level=None` or `isolation_level='AUTOCOMMIT'`"
         raise TransactionError("the connection is in autocommit mode", hint=hint)
+
+
+def _check_dialect(dialect: str) -> str:
+    if dialect not in ("sqlite", "postgresql"):
+        raise TransactionError(f"the database must be SQLite or PostgreSQL, not {dialect}")
+    return dialect
+
+
+@contextmanager
+def _unprepared(connection: Any) -> Iterator[None]:
+    """Keep psycopg from preparing statements, which a pooler in transaction mode, such as PgBouncer, may lose."""
+    threshold = getattr(connection, "prepare_threshold", None)
+    if threshold is not None:
+        connection.prepare_threshold = None
+    try:
+        yield
+    finally:
+        if threshold is not None:
+            connection.prepare_threshold = threshold
+
+
+def _to_pyformat(statement: str) -> str:
+    return re.sub(r":(\w+)", r"%(\1)s", statement)
 
 
 async def _enter(stack: AsyncExitStack, manager: Any) -> Any:
@@ -511,43 +624,42 @@ class _Psycopg:
 
         factory: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor  # the connection may have another
         cursor = factory(self.connection, row_factory=psycopg.rows.tuple_row)
-        return await _resolve(cursor.execute(re.sub(r":(\w+)", r"%(\1)s", statement), parameters or None))
+        with _unprepared(self.connection):
+            return await _resolve(cursor.execute(_to_pyformat(statement), parameters or None))
 
     async def flush(self) -> None:
         pass
 
 
-class _SqlAlchemy:
+class _Session:
     """A SQLAlchemy session. Its `begin` block refuses statements after a rollback, and listeners refuse the rest."""
 
     def __init__(self, connection: Any, is_async: bool) -> None:
-        self.connection, self.is_async = connection, is_async
+        import sqlalchemy
+
+        self.connection = connection
+        self.is_async = is_async
         self._session = connection.sync_session if is_async else connection
-        if self._session.bind is None:
-            raise TransactionError("the session has no engine", hint="create it with `Session(engine)`")
-        if (dialect := self._session.bind.dialect.name) not in ("sqlite", "postgresql"):
-            raise TransactionError(f"the database must be SQLite or PostgreSQL, not {dialect}")
-        self.is_postgresql = dialect == "postgresql"
+        try:
+            self._bind = self._session.bind or self._session.get_bind()  # a subclass may choose, as Flask's does
+        except sqlalchemy.exc.UnboundExecutionError:
+            raise TransactionError("the session has no engine", hint="create it with `Session(engine)`") from None
+        self.is_postgresql = _check_dialect(self._bind.dialect.name) == "postgresql"
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
         import sqlalchemy
 
-        session, bind = self._session, self._session.bind
-        _check_idle(session.in_transaction() or (isinstance(bind, sqlalchemy.Connection) and bind.in_transaction()))
+        _check_idle(self._session.in_transaction())
+        _check_idle(isinstance(self._bind, sqlalchemy.Connection) and self._bind.in_transaction())
         async with AsyncExitStack() as stack:
             await _enter(stack, self.connection.begin())
             self._link = await _resolve(self.connection.connection())
             self._sync_link = self._link.sync_connection if self.is_async else self._link
-            self._transaction = session.get_transaction()
-            pooled = self._sync_link.connection
-            if self.is_postgresql:
-                _check_manual_commit(pooled.dbapi_connection)
-            elif not pooled.driver_connection.in_transaction:  # an engine may emit its own BEGIN
-                _check_manual_commit(pooled.driver_connection)
-            for event, listener in (("before_commit", self._on_commit), ("after_begin", self._on_begin)):
-                sqlalchemy.event.listen(session, event, listener)
-                stack.callback(sqlalchemy.event.remove, session, event, listener)
+            self._transaction = self._session.get_transaction()
+            _check_pooled_connection(self._sync_link)
+            _listen(stack, self._session, "before_commit", self._on_commit)
+            _listen(stack, self._session, "after_begin", self._on_begin)
             yield
 
     def _on_commit(self, session: Any) -> None:
@@ -560,20 +672,117 @@ class _SqlAlchemy:
             raise TransactionError("the body must use only one of the session's engines", hint="use a step for each")
 
     async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
-        import sqlalchemy
-
-        return await _resolve(self._link.execute(sqlalchemy.text(statement), parameters))
+        return await _execute_text(self._link, statement, parameters)
 
     async def flush(self) -> None:
-        if self._transaction is None or not self._transaction.is_active:
-            raise TransactionError("the transaction was rolled back", hint=_BODY_HINT)
+        _check_active(self._transaction)
         await _resolve(self.connection.flush())
+
+
+class _Core:
+    """A SQLAlchemy connection. Its `begin` block refuses statements after a rollback, and a listener a commit."""
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        self.connection = connection
+        self.is_async = is_async
+        self.is_postgresql = _check_dialect(connection.dialect.name) == "postgresql"
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        _check_idle(self.connection.in_transaction())
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._reset)
+            self._transaction = await _enter(stack, self.connection.begin())
+            link = self.connection.sync_connection if self.is_async else self.connection
+            _check_pooled_connection(link)
+            _listen(stack, link, "commit", self._on_commit)
+            yield
+
+    async def _reset(self) -> None:
+        """Make the connection usable again, which it is not after a refused commit."""
+        await _resolve(self.connection.rollback())
+
+    def _on_commit(self, link: Any) -> None:
+        link.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction
+        raise TransactionError("the body must not commit", hint=_BODY_HINT)
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        return await _execute_text(self.connection, statement, parameters)
+
+    async def flush(self) -> None:
+        _check_active(self._transaction)
+
+
+def _check_pooled_connection(link: Any) -> None:
+    """Refuse a SQLAlchemy connection whose driver is in autocommit mode."""
+    pooled = link.connection
+    if link.dialect.name == "postgresql":
+        _check_manual_commit(pooled.dbapi_connection)
+    elif not pooled.driver_connection.in_transaction:  # an engine may emit its own BEGIN
+        _check_manual_commit(pooled.driver_connection)
+
+
+def _check_active(transaction: Any) -> None:
+    if transaction is None or not transaction.is_active:
+        raise TransactionError("the transaction was rolled back", hint=_BODY_HINT)
+
+
+def _listen(stack: AsyncExitStack, target: Any, event: str, listener: Callable[..., None]) -> None:
+    import sqlalchemy
+
+    sqlalchemy.event.listen(target, event, listener)
+    stack.callback(sqlalchemy.event.remove, target, event, listener)
+
+
+async def _execute_text(link: Any, statement: str, parameters: dict[str, Any]) -> Any:
+    import sqlalchemy
+
+    with _unprepared(getattr(link, "sync_connection", link).connection.driver_connection):
+        return await _resolve(link.execute(sqlalchemy.text(statement), parameters))
+
+
+class _Django:
+    """A Django connection. Its `atomic` block turns autocommit off, and makes `commit()` and `rollback()` raise."""
+
+    is_async = False
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        self.connection = connection
+        self.is_postgresql = _check_dialect(connection.vendor) == "postgresql"
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        _check_idle(not self.connection.get_autocommit())  # `atomic` would then only make a savepoint
+        with importlib.import_module("django.db.transaction").atomic(using=self.connection.alias):
+            if not self.is_postgresql:
+                # Django leaves sqlite3 in autocommit mode, and returns it to that after the block.
+                self.connection.connection.isolation_level = "DEFERRED"
+            yield
+
+    async def execute(self, statement: str, parameters: dict[str, Any]) -> Any:
+        cursor = self.connection.cursor()
+        with _unprepared(self.connection.connection):
+            cursor.execute(_to_pyformat(statement), parameters or None)
+        return cursor
+
+    async def flush(self) -> None:
+        pass
 
 
 _DRIVERS: Final[tuple[tuple[str, str, Callable[[Any, bool], _Driver]], ...]] = (
     ("sqlite3", "Connection", _Sqlite),
     ("psycopg", "Connection", _Psycopg),
     ("psycopg", "AsyncConnection", _Psycopg),
-    ("sqlalchemy.orm", "Session", _SqlAlchemy),
-    ("sqlalchemy.ext.asyncio", "AsyncSession", _SqlAlchemy),
+    ("sqlalchemy.orm", "Session", _Session),
+    ("sqlalchemy.ext.asyncio", "AsyncSession", _Session),
+    ("sqlalchemy", "Connection", _Core),
+    ("sqlalchemy.ext.asyncio", "AsyncConnection", _Core),
+    ("django.db.backends.base.base", "BaseDatabaseWrapper", _Django),
 )
+
+_PROXIES: Final[tuple[tuple[str, str, Callable[[Any], object]], ...]] = (
+    ("sqlalchemy.orm", "scoped_session", lambda sessions: sessions()),
+    ("sqlalchemy.ext.asyncio", "async_scoped_session", lambda sessions: sessions()),
+    ("django.utils.connection", "ConnectionProxy", lambda proxy: sys.modules["django.db"].connections[proxy.alias]),
+)
+"""The objects that stand for another connection in each thread or task, and how to get the caller's."""

@@ -345,7 +345,7 @@ class _SignalWaiter(durable.ExternalEventWaiter):
 
     tool_options: dict[str, Any]
 
-    async def wait(self, name: str, *, ask: Callable[[str], Awaitable[Any]], timeout: timedelta | None) -> Any:
+    async def wait(self, name: str, *, ask: Callable[[str], Awaitable[Any]], timeout: timedelta | None) -> Any:  # noqa: ASYNC109
         signal = f"event-{graft.uuid4().hex}"
 
         async def send_token(ctx: Context) -> Any:

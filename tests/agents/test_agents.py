@@ -325,6 +325,12 @@ async def test_a_resume_token_times_out(local):
     assert "No decision on this tool call arrived" in await local.result()
 
 
+async def test_an_older_history_still_refuses_the_wait(local, monkeypatch):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 0)
+    asking_for_approval()
+    assert (await local.fail(ask)).type == "python.UserError"
+
+
 async def test_concurrent_waits_have_their_own_tokens(local, eviction):
     tokens = {}
 

@@ -1,8 +1,11 @@
 """Connections to a test database through each supported library. Real runs import a copy of this module."""
 
 import sqlite3
+import threading
 from contextlib import asynccontextmanager, closing, contextmanager
 from typing import NamedTuple
+
+_django_lock = threading.Lock()
 
 
 class Bank(NamedTuple):
@@ -28,10 +31,54 @@ class Bank(NamedTuple):
         import sqlalchemy
 
         url = "sqlite://" if self.is_sqlite else "postgresql+psycopg://"
-        return sqlalchemy.create_engine(url, creator=self.connect_directly, poolclass=sqlalchemy.NullPool, **options)
+        creator = self.connect_directly
+        if "pg8000" in self.driver:
+            url = "postgresql+pg8000://"
+            creator = self._connect_pg8000
+        return sqlalchemy.create_engine(url, creator=creator, **{"poolclass": sqlalchemy.NullPool, **options})
+
+    def _settings(self):
+        return dict(field.split("=", 1) for field in self.address.split())
+
+    def _connect_pg8000(self):
+        import pg8000
+
+        fields = self._settings()
+        socket = f"{fields['host']}/.s.PGSQL.{fields['port']}"
+        startup = {"options": fields["options"]}
+        return pg8000.connect(fields["user"], database=fields["dbname"], unix_sock=socket, startup_params=startup)
+
+    @contextmanager
+    def _connect_django(self):
+        import django
+        from django.conf import settings
+        from django.db import connections
+        from django.utils.connection import ConnectionProxy
+
+        with _django_lock:
+            if not settings.configured:
+                settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None, USE_TZ=False)
+                django.setup()
+        if self.is_sqlite:
+            database = {"ENGINE": "django.db.backends.sqlite3", "NAME": self.address, "OPTIONS": {"timeout": 600}}
+        else:
+            database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "OPTIONS": self._settings()}
+        connections.settings[self.address] = connections.configure_settings({"default": database})["default"]
+        try:
+            yield ConnectionProxy(connections, self.address)  # like `django.db.connection`
+        finally:
+            connections[self.address].close()
 
     @contextmanager
     def connect(self, isolation=None):
+        if self.driver.startswith("django"):
+            with self._connect_django() as connection:
+                yield connection
+            return
+        if self.driver.startswith("core"):
+            with self.engine(isolation_level=isolation).connect() as connection:
+                yield connection
+            return
         if self.is_session:
             from sqlalchemy.orm import Session
 
@@ -56,7 +103,9 @@ class Bank(NamedTuple):
         def connect():
             return psycopg.AsyncConnection.connect(self.address)
 
-        if not self.is_session:
+        if self.driver.startswith("core"):
+            manager = create_async_engine("postgresql+psycopg://", async_creator=connect, poolclass=NullPool).connect()
+        elif not self.is_session:
             manager = await connect()
         elif self.is_sqlite:
             manager = AsyncSession(create_async_engine(f"sqlite+aiosqlite:///{self.address}", poolclass=NullPool))
@@ -78,10 +127,14 @@ class Bank(NamedTuple):
 
 
 def execute(connection, statement):
-    if type(connection).__module__.startswith("sqlalchemy"):
+    if any(cls.__module__.startswith("sqlalchemy") for cls in type(connection).__mro__):
         from sqlalchemy import text
 
         statement = text(statement)
+    if type(connection).__module__.startswith("django"):
+        cursor = connection.cursor()
+        cursor.execute(statement)
+        return cursor
     return connection.execute(statement)
 
 

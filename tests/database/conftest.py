@@ -17,8 +17,16 @@ from tests.support.programs import find_program
 from tests.support.waiting import until_sync
 
 SCHEMAS = count()
-SQLITE = ["sqlite3", "sqlalchemy-sqlite"]
-POSTGRESQL = ["psycopg", "sqlalchemy-postgresql"]
+DRIVERS = [
+    "sqlite3",
+    "sqlalchemy-sqlite",
+    *(pytest.param(driver, marks=pytest.mark.slow) for driver in ("psycopg", "sqlalchemy-postgresql")),
+    *(
+        pytest.param(driver, marks=pytest.mark.release)
+        for driver in ("core-sqlite", "core-postgresql", "django-sqlite", "django-postgresql", "sqlalchemy-pg8000")
+    ),
+]
+OPTIONAL = ("django", "pg8000")  # libraries that the `test` extra does not include
 
 
 @pytest.fixture(scope="session")
@@ -46,10 +54,13 @@ def postgresql():
                 server.send_signal(signal.SIGINT)
 
 
-@pytest.fixture(params=[*SQLITE, *(pytest.param(driver, marks=pytest.mark.slow) for driver in POSTGRESQL)])
+@pytest.fixture(params=DRIVERS)
 def bank(request, tmp_path):
+    for library in OPTIONAL:
+        if library in request.param:
+            pytest.importorskip(library)
     address = str(tmp_path / "bank.db")
-    if request.param in POSTGRESQL:
+    if "sqlite" not in request.param:
         schema, directory = f"bank{next(SCHEMAS)}", request.getfixturevalue("postgresql")
         address = f"host={directory} port=5432 user=graft dbname=postgres options=-csearch_path={schema}"
         with psycopg.connect(address) as connection:

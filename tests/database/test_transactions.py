@@ -25,6 +25,8 @@ from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 UNCHANGED, MOVED = [100, 0], [70, 30]
 SESSIONS = ("sqlalchemy-sqlite", "sqlalchemy-postgresql")
 POSTGRESQL = ("psycopg", "sqlalchemy-postgresql")
+CORE = ("core-sqlite", "core-postgresql")
+DJANGO = ("django-sqlite", "django-postgresql")
 hooks = []  # bodies cannot be closures
 
 
@@ -151,6 +153,8 @@ def overlap(bank, second, *, ending=lambda _: "first", isolation=None):
             return connection
 
     def is_blocked():
+        if bank.driver == "django-sqlite":  # which makes its own connections
+            return later.running()
         return claiming.is_set() if bank.is_sqlite else bank.query("SELECT 1 FROM pg_locks WHERE NOT granted")
 
     with ThreadPoolExecutor() as pool:
@@ -227,6 +231,7 @@ def test_step_cannot_commit_after_its_undo(bank):
 # Misuse
 
 
+@only("sqlite3", "psycopg", *SESSIONS, *CORE)
 def test_open_transaction_is_refused_and_left_open(bank):
     with bank.connect() as connection:
         move(connection, 1)
@@ -236,6 +241,7 @@ def test_open_transaction_is_refused_and_left_open(bank):
     assert bank.balances() == [99, 1]
 
 
+@only("sqlite3", "psycopg", *SESSIONS, *CORE, "sqlalchemy-pg8000")
 def test_autocommit_is_refused(bank):
     with pytest.raises(TransactionError, match="autocommit"):
         pay(bank, isolation="AUTOCOMMIT")
@@ -368,7 +374,7 @@ async def amove_with_hook(connection, cents):
     return await hooks.pop()() if hooks else cents
 
 
-@only("psycopg", *SESSIONS)
+@only("psycopg", *SESSIONS, "core-postgresql")
 def test_async_attempts_are_cancelled_and_overlap(bank):
     async def run():
         async with bank.aconnect() as connection:
