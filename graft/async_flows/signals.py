@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from attrs import evolve
 
 from graft.async_flows.steps import PendingCall, Step
-from graft.plan.calls import PageEntry
+from graft.plan.calls import CONTINUED_WAIT, PageEntry
 from graft.values import Decoder
 
 MAX_PROBLEM: Final = 500  # characters
@@ -33,9 +33,10 @@ class SignalWait(Step):
     async def _run(self) -> Any:
         result = await super()._run()
         while isinstance(result, _SetAside):
-            spec = self._call.spec
+            options = self._call.spec.options | {"doc": CONTINUED_WAIT}
             if result.remaining_ms is not None:
-                spec = evolve(spec, options=spec.options | {"timeout": result.remaining_ms / 1000})
+                options["timeout"] = result.remaining_ms / 1000
+            spec = evolve(self._call.spec, options=options)
             result = await Step(self._execution, PendingCall(spec, {}, self._call.line))
         return result
 

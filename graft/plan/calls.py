@@ -43,6 +43,8 @@ MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends
 MAX_CAUSES: Final = 20  # failed calls in the error of a function
 MAX_TEXT: Final = 200  # characters of a name or a source location
 
+CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."  # the `doc` of such a step
+
 REQUEST_PREFIX: Final = "request:"  # of the signal name and the answer id of a request
 REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 MAX_REQUEST_ID: Final = 200  # characters

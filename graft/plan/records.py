@@ -98,6 +98,10 @@ class DeclaredSecret:
     ref: str  # variable name, or file path relative to the flow's directory
 
 
+UNLIMITED_ATTEMPTS: Final = 2**31 - 1
+"""The value of `attempts = "unlimited"`. It is a number that every release accepts, and that no step reaches."""
+
+
 @frozen
 class Retry:
     """A retry policy. `attempts` includes the first attempt and excludes lost ones.

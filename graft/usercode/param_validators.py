@@ -153,6 +153,26 @@ def needs_validator(annotation: Any, seen: tuple[Any, ...] = ()) -> bool:
     return any(needs_validator(part, (*seen, annotation)) for part in parts)
 
 
+def has_rules(annotation: Any) -> bool:
+    """Return whether a constraint or a validator may refuse a value of the right type."""
+    if annotation is None or isinstance(annotation, (str, dict, list)):
+        return False
+    return _has_constraints(annotation) or any(map(_has_validators, classes_in(annotation, set())))
+
+
+def _has_constraints(annotation: Any) -> bool:
+    if _has_pydantic_rules(annotation) or any(isinstance(item, msgspec.Meta) for item in _metadata(annotation)):
+        return True
+    return any(map(_has_constraints, typing.get_args(annotation)))
+
+
+def _has_validators(cls: type) -> bool:
+    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is not None:
+        fields = getattr(cls, "model_fields", {}).values()
+        return bool(decorators.field_validators or decorators.model_validators or any(f.metadata for f in fields))
+    return has_hooks(cls) or (attrs.has(cls) and any(field.validator for field in attrs.fields(cls)))
+
+
 def _defaulted(cls: type) -> set[str]:
     return {name for name, _, omittable in class_fields(cls) or () if omittable == "argument"}
 

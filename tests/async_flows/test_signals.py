@@ -11,6 +11,7 @@ import trio
 import graft
 from graft import Retry, approval, flow, shell, signal, sleep, task
 from graft.engine import calls
+from graft.testing import Signal, play
 from graft.worker.kinds.async_flows import FlowHost
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated, revert
@@ -253,3 +254,28 @@ async def has_odd_durations():
 
 async def test_other_durations_may_have_passed_too(local):
     assert await local.run(has_odd_durations) == 2
+
+
+# Simulations
+
+
+class Voucher(pydantic.BaseModel):
+    code: str
+
+    @pydantic.field_validator("code")
+    @classmethod
+    def check_code(cls, code):
+        if code != "SPRING-7":
+            raise ValueError("unknown voucher")
+        return code
+
+
+@flow
+async def redeems():
+    return (await signal("voucher", returns=Voucher)).code
+
+
+def test_a_simulation_does_not_repeat_a_payload_that_was_set_aside():
+    assert play(redeems).status == "running"
+    answers = [Signal("voucher", {"code": code}) for code in ("wrong", "SPRING-7")]
+    assert play(redeems, answers=answers).outputs == {"result": "SPRING-7"}

@@ -32,6 +32,7 @@ from graft.engine.retries import delay_ms
 from graft.plan import Block, Catch, Concurrency, DeclaredPool, ErrorRecord, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.actions import FlowAction, GroupAction, PythonAction, RunAction, WaitAction
 from graft.plan.joins import JOINS, RULES
+from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.statuses import FINAL, NO_ANSWER
 from tests.support.engines import EngineHarness, load, load_and_apply, store
 from tests.support.matrices import run_short_sample, sampled
@@ -587,6 +588,10 @@ def test_step_statuses_match_model(case: tuple[Plan, dict[str, str]], data: st.D
 )
 def test_a_delay_is_never_longer_than_max(retry: Retry, attempt: int, draw: int, after: int | None) -> None:
     assert 0 <= delay_ms(retry, attempt, draw, after) <= retry.max_ms
+
+
+def test_the_backoff_of_unlimited_retries_does_not_overflow() -> None:
+    assert delay_ms(Retry(factor=1000, jitter=False), UNLIMITED_ATTEMPTS - 1, 0) == Retry().max_ms
 
 
 @pytest.mark.parametrize("retry", [Retry(factor=1, jitter=False), Retry(initial_ms=0, jitter=False)])

@@ -115,6 +115,14 @@ def test_common_bugs_are_found_without_declared_invariants(tmp_path: Path, text:
     assert any(finding.rule == rule for result in results for finding in result.findings)
 
 
+@pytest.mark.parametrize("deadline", ["", "timeout = '5s'"])
+def test_unlimited_retries_end_with_the_fault_or_the_deadline(tmp_path: Path, deadline: str) -> None:
+    text = f"{deadline}\n[nodes.a]\nrun = 'a'\nretry = {{ attempts = 'unlimited' }}"
+    results = list(run_seeds(written(tmp_path, text), range(40), 1))
+    assert "cut_short" not in {finding.rule for result in results for finding in result.findings}
+    assert 2 < max(result.fired.get("step_error", 0) for result in results) < 100
+
+
 @pytest.mark.parametrize(
     "text",
     [

@@ -333,4 +333,34 @@ CODES: tuple[Code, ...] = (
         fix=('.column("double")', '.column("double").column("result")'),
         language="python",
     ),
+    code(
+        "GR613",
+        "validators of a signal are not run on arrival",
+        """
+        A `def` flow checks a signal against the fields and types of `returns`, but runs no Python code for it. A
+        payload that only a validator or a constraint refuses is accepted, and then fails the step that uses it. An
+        async flow runs the validators, sets such a signal aside and keeps waiting. It can be a sub-flow.
+        """,
+        """
+        from dataclasses import dataclass
+
+        from graft import flow, signal
+
+
+        @dataclass
+        class Payment:
+            cents: int
+
+            def __post_init__(self):
+                if self.cents <= 0:
+                    raise ValueError("nothing was paid")
+
+
+        @flow
+        def payment():
+            return signal("paid", returns=Payment)
+        """,
+        fix=("def payment():\n            return signal", "async def payment():\n            return await signal"),
+        language="python",
+    ),
 )

@@ -11,6 +11,7 @@ from typing import Literal, get_args
 from attrs import frozen
 
 from graft.plan.joins import DEFAULT_JOIN, JOINS
+from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft_dsl.grammar.affinity import AFFINITY
 from graft_dsl.grammar.shapes import (
     Anything,
@@ -73,7 +74,9 @@ class Modifier:
 
 _RETRY = Fields(
     {
-        "attempts": KeySpec(Integer(1), "the maximum number of attempts, including the first (default: 3)"),
+        "attempts": KeySpec(
+            Integer(1, unlimited=UNLIMITED_ATTEMPTS), "the maximum number of attempts, including the first (default: 3)"
+        ),
         "initial": KeySpec(Duration(), 'the initial backoff (default: "1s")'),
         "factor": KeySpec(Number(1.0, 1000.0), "the backoff multiplier (default: 2)"),
         "max": KeySpec(Duration(), 'the maximum backoff (default: "1m")'),

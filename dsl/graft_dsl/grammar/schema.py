@@ -17,6 +17,7 @@ from graft_dsl.grammar.keys import MODIFIERS, PARAM, SCHEDULE, SECRET, TASKS, TO
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.names import NODE_NAME, TARGET
 from graft_dsl.grammar.shapes import (
+    UNLIMITED,
     Anything,
     Argv,
     AttachedNode,
@@ -208,7 +209,10 @@ def _number_schema(shape: Number) -> Schema:
 
 
 def _integer_schema(shape: Integer | IntegerTemplate) -> Schema:
-    return {"type": "integer", "minimum": shape.minimum, "maximum": shape.maximum}
+    schema = {"type": "integer", "minimum": shape.minimum, "maximum": shape.maximum}
+    if isinstance(shape, Integer) and shape.unlimited is not None:
+        return {"anyOf": [schema, {"enum": [UNLIMITED]}]}
+    return schema
 
 
 def _string_schema(shape: Text) -> Schema:

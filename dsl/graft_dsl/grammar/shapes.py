@@ -32,11 +32,13 @@ class Bool(msgspec.Struct, frozen=True):
 
 
 MAX_INT32: Final = 2**31 - 1
+UNLIMITED: Final = "unlimited"
 
 
 class Integer(msgspec.Struct, frozen=True):
     minimum: int = 0
     maximum: int = MAX_INT32
+    unlimited: int | None = None  # the number that `UNLIMITED` stands for, if that is accepted
 
 
 class Number(msgspec.Struct, frozen=True):
@@ -278,7 +280,8 @@ def describe_shape(shape: Shape, plural: bool = False) -> str:
                 return f"integers from {shape.minimum} to {shape.maximum}"
             if shape.maximum < MAX_INT32:
                 return f"an integer from {shape.minimum} to {shape.maximum}"
-            return "an integer" + (f", {shape.minimum} or more" if shape.minimum else "")
+            text = "an integer" + (f", {shape.minimum} or more" if shape.minimum else "")
+            return text if shape.unlimited is None else f'{text}, or "{UNLIMITED}"'
         case IntegerTemplate():
             return f"an integer from {shape.minimum} to {shape.maximum}, or a template"
         case Number():

@@ -1,9 +1,11 @@
-"""Parsing of durations and percentages. The duration syntax is defined in `graft.plan.quantities`."""
+"""Parsing of durations, rates and percentages. The duration syntax is defined in `graft.plan.quantities`."""
 
 from __future__ import annotations
 
 import re
+from fractions import Fraction
 
+from graft.plan.pools import MAX_RATE, RATE_UNITS
 from graft.plan.quantities import duration_ms
 
 _NUMBER = r"\s*[0-9]+(?:\.[0-9]+)?\s*"
@@ -27,6 +29,20 @@ def suggest_duration(text: str, unit: str = "s") -> str | None:
         return None
     word = spelled[2].lower()
     return spelled[1] + ("ms" if word.startswith(("mil", "ms")) else word[0])
+
+
+def suggest_rate(text: str) -> str | None:
+    """Suggest a rate for a count per duration, such as "2/10s". It is never faster than the given one."""
+    count, _, period = text.partition("/")
+    try:
+        per_ms = Fraction(int(count), parse_duration(period))
+    except (ValueError, ZeroDivisionError):
+        return None
+    counts = {unit: per_ms * size for unit, size in RATE_UNITS.items() if 1 <= per_ms * size <= MAX_RATE}
+    if not counts:
+        return None
+    unit = next((unit for unit, number in counts.items() if number.denominator == 1), list(counts)[-1])
+    return f'write "{int(counts[unit])}/{unit}": starts are spaced evenly, after a burst of one second\'s quota'
 
 
 def parse_percent(text: str) -> int | None:

@@ -19,7 +19,9 @@ from graft.plan import Block, Node, Plan
 from graft.plan.calls import is_async
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import render_duration
+from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.statuses import BAD, FINAL
+from graft_dsl.grammar.shapes import UNLIMITED
 
 EdgeKind = Literal["need", "after", "catch"]
 MAX_BOXES = 20_000
@@ -255,7 +257,7 @@ def _notes(node: Node) -> list[str]:
     if node.for_each is not None and node.for_each.max_parallel:
         notes.append(f"{node.for_each.max_parallel} at a time")
     if node.retry is not None and node.retry.attempts > 1:
-        notes.append(f"{node.retry.attempts} attempts")
+        notes.append(f"{UNLIMITED if node.retry.attempts == UNLIMITED_ATTEMPTS else node.retry.attempts} attempts")
     if node.timeout_ms is not None:
         notes.append(f"timeout {render_duration(node.timeout_ms)}")
     if node.on_failure == "continue":

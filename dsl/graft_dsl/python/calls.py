@@ -22,6 +22,7 @@ import graft.flow_runtime as flow_runtime
 from graft.plan import Tree
 from graft.plan.calls import ARGUMENTS
 from graft_dsl.grammar.names import sanitize_name
+from graft_dsl.python.methods import method_refusal, needs_instance
 from graft_dsl.python.references import Reference
 from graft_dsl.python.snapshots import snapshot
 
@@ -88,6 +89,15 @@ class StepSpec:
         if self.captured:
             return f"a closure over {', '.join(self.captured)}"
         return "" if self.payload is None else fingerprint(self.payload)
+
+    def warning(self) -> str:
+        """Return a warning about the step's task, or an empty string."""
+        if not hasattr(self.target, "_has_sync_wrapper") or not self.target._has_sync_wrapper():
+            return ""
+        return (
+            f"the decorator above `@task` on `{self.target.__name__}` returns before the step runs, so it cannot retry "
+            "or catch its errors: use `@task(retry=…)`, or put `@task` above the decorator"
+        )
 
     def bind_param(self, argument: str, param: str) -> None:
         self.expressions[argument] = ("attr", ("var", "params"), param)
@@ -212,6 +222,8 @@ def _start(spec: StepSpec, declared: Iterable[str] = ()) -> Any:
 
 
 def call_task(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    if needs_instance(task):  # before the arguments are bound, which would blame one of them
+        _refuse(*method_refusal(task))
     arguments, options = split_call(task.function, args, kwargs)
     spec = StepSpec(task.function.__name__, task, options)
     spec.add_arguments(arguments)

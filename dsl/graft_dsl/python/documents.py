@@ -58,6 +58,7 @@ from graft_dsl.python.declared_types import declared_result, declared_types, res
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
 from graft_dsl.python.literals import LiteralTracer, Source
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
+from graft_dsl.python.methods import is_bound_method, method_refusal, needs_instance
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -241,6 +242,7 @@ class Inspection:
     signature_of: Callable[[Callable[..., Any]], Signature]
     target_of: Callable[[Any], str] | None = None  # names the tasks of a flow object, which need not be importable
     validation_of: Callable[..., dict[str, Any]] = lambda *_: {}  # the `validate` key of a param, if it needs one
+    has_rules: Callable[[Any], bool] = lambda _: False  # whether an annotation refuses more than its flow type
     loss_of: Callable[..., str] = lambda *_: ""  # what a function's parameter would lose of a literal
 
 
@@ -498,6 +500,10 @@ class _Writer:
         missed = find_missed_subclasses(node, self.flow.flow.function.__globals__)
         for warning in (*{str(warning): warning for warning in self.ambiguous.pop(id(node), ())}.values(), *missed):
             self.report(warning, at, "warning")
+        if node.kind == "wait" and self.inspection.has_rules(node.kwargs.get("returns")):
+            text = f"the validators of `returns` do not run when the signal `{node.name}` arrives"
+            hint = "a payload that breaks them fails the step that uses it; wait for the signal in an async sub-flow"
+            self.report(Misuse(text, hint, code="GR613"), (*at, "returns"), "warning")
         if node.must_repeat and "repeat" not in table:
             hint = "call `.repeat(until=…, max=…)` on it after the `with` block"
             self.report(Misuse(f"the scope `{node.name}` has `carry`, but does not repeat", hint, code="GR608"), at)
@@ -568,15 +574,16 @@ class _Writer:
         """Return the `module:function` name that workers import."""
         name: str = function.__qualname__
         own = name.rpartition(".")[2]
-        is_method = "." in name and next(iter(getattr(function, "_params", ())), "") == "self"
+        if needs_instance(function) or (self.inspection.target_of is None and is_bound_method(function)):
+            self.report(Misuse(*method_refusal(function), code="GR604"), at)
+            return f"{function.__module__}:{name}"
         if isinstance(function, Task) and function._loses_decorator(is_imported=self.inspection.target_of is None):
             text, hint = f"a decorator of `{own}` does not apply when the step runs", "put `@task` above all others"
             self.report(Misuse(text, hint, code="GR610"), at, "warning")
-        if self.inspection.target_of is not None and not is_method:
+        if self.inspection.target_of is not None:
             return self.inspection.target_of(function)
-        if "<" in name or is_method:
-            noun = "a method" if is_method else "a nested function"
-            text = "this task is a lambda" if own == "<lambda>" else f"the task `{own}` is {noun}"
+        if "<" in name:
+            text = "this task is a lambda" if own == "<lambda>" else f"the task `{own}` is a nested function"
             hint = "workers import tasks by name, so define it with `def` at module level"
             self.report(Misuse(text, hint, code="GR604"), at)
         return f"{function.__module__}:{name}"
@@ -683,6 +690,9 @@ class _Writer:
                 return {str(key): self.value(shape.element, item, (*at, key)) for key, item in value.items()}
             case Form() if isinstance(value, Mapping):
                 return {name: self.field(item, (*at, name)) for name, item in value.items()}
+            case Form() if isinstance(value, type):
+                hint = 'give each field a type, or the keys of a param: `{"count": int, "notes": {"default": ""}}`'
+                raise Misuse(f"`{at[-1]}` takes a dict of fields, not the class `{value.__name__}`", hint, code="GR604")
             case TypeText() if isinstance(value, dict):
                 return {str(name): self.value(shape, item, (*at, name)) for name, item in value.items()}
             case TypeText() if not isinstance(value, (str, list)):
@@ -691,6 +701,8 @@ class _Writer:
                 return error_pattern(value)
             case AttachedNode():
                 return self.attached(value, at)
+            case Duration() | DurationTemplate() if _is_negative(value):
+                raise Misuse(f"`{at[-1]}` cannot be negative", "use a duration that is greater than zero", code="GR014")
             case Duration() | DurationTemplate() if isinstance(value, timedelta):
                 return render_duration(round(value.total_seconds() * 1000))
             case Duration() | DurationTemplate() if type(value) in (int, float) and 0 <= value < float("inf"):
@@ -893,6 +905,12 @@ def _type_value(type_: Any) -> Any:
     if isinstance(type_, tuple) and type_[0] == "record":
         return {name: _type_value(item) for name, item in type_[1]}
     return render_type(type_)
+
+
+def _is_negative(value: Any) -> bool:
+    if isinstance(value, timedelta):
+        return value < timedelta(0)
+    return type(value) in (int, float) and value < 0
 
 
 def _unserializable_hint(value: Any) -> str:

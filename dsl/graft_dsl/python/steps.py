@@ -420,6 +420,13 @@ class Task(Generic[P, R]):
             return is_imported
         return named is not self.function and not isinstance(named, Task)
 
+    def _has_sync_wrapper(self) -> bool:
+        """Return whether a decorator above `@task` only creates the step. An async wrapper can await it."""
+        if not self._loses_decorator(is_imported=False):
+            return False
+        wrapper = getattr(sys.modules[self.function.__module__], self.function.__qualname__)
+        return not inspect.iscoroutinefunction(wrapper)
+
     def plan(self, args: tuple[Any, ...], kwargs: dict[str, Any], **more: Any) -> Planned[R]:
         """Declare a step from explicit arguments. This is the low-level form of calling the task in a flow."""
         flow = current_recording(f"`{_function_name(self.function)}`")

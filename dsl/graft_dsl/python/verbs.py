@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Literal
 
 import graft.flow_runtime as flow_runtime
 from graft_dsl.python import calls
@@ -214,11 +214,11 @@ def secret(name: str, /, **source: str) -> Any:
     return Reference(("var", f"secrets.{name}"))
 
 
-def Retry(attempts: int | None = None, **keys: Any) -> dict[str, Any]:
+def Retry(attempts: int | Literal["unlimited"] | None = None, **keys: Any) -> dict[str, Any]:
     """Build a retry policy with exponential backoff: `retry=Retry(8, initial="500ms")`.
 
     Args:
-        attempts: The maximum number of attempts, including the first. Defaults to 3.
+        attempts: The maximum number of attempts, including the first, or "unlimited". None means 3.
         **keys: `initial`, `factor`, `max`, `jitter`, `on`, `never`, `then` and `max_lost`, as in a flow file.
     """
     return {key: value for key, value in {"attempts": attempts, **keys}.items() if value is not None}

@@ -28,6 +28,7 @@ from graft_dsl.grammar.executors import ADDRESS_HINT
 from graft_dsl.grammar.foreign_syntax import FOREIGN_TEMPLATE, RESOURCE_SYNONYMS, normalize_key
 from graft_dsl.grammar.interpreters import lacks_script_option, program_name, with_script_option
 from graft_dsl.grammar.shapes import (
+    UNLIMITED,
     Anything,
     Argv,
     Bool,
@@ -59,7 +60,7 @@ from graft_dsl.grammar.shapes import (
     TypeText,
     describe_shape,
 )
-from graft_dsl.grammar.units import parse_duration, parse_percent, suggest_duration
+from graft_dsl.grammar.units import parse_duration, parse_percent, suggest_duration, suggest_rate
 from graft_dsl.suggest import format_names, quoted
 
 INVALID: Any = type("Bad", (), {"__repr__": lambda self: "BAD"})()
@@ -180,6 +181,8 @@ class ValueReader:
         )
 
     def integer(self, shape: Integer, value: Any, at: At) -> Any:
+        if shape.unlimited is not None and value == UNLIMITED:
+            return shape.unlimited
         if self.reject_template(value, at):
             return INVALID
         if isinstance(value, bool) or not isinstance(value, int):
@@ -290,6 +293,7 @@ class ValueReader:
                 at,
                 expected=describe_shape(shape),
                 got=describe_value(value),
+                suggestion=suggest_rate(text),
             )
             return INVALID
 

@@ -140,6 +140,7 @@ def inspection(base: Path | None = None) -> Inspection:
     from graft.usercode.annotations import type_tree
     from graft.usercode.functions import PythonFunction, inspect_function
     from graft.usercode.losses import literal_loss
+    from graft.usercode.param_validators import has_rules
     from graft.usercode.signatures import signature_of
     from graft_dsl.python.documents import Inspection
 
@@ -158,7 +159,11 @@ def inspection(base: Path | None = None) -> Inspection:
 
     validation = functools.partial(_validate_key, base)
     return Inspection(
-        lambda annotation: type_tree(annotation, argument=True), signature, validation_of=validation, loss_of=loss
+        lambda annotation: type_tree(annotation, argument=True),
+        signature,
+        validation_of=validation,
+        has_rules=has_rules,
+        loss_of=loss,
     )
 
 

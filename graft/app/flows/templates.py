@@ -36,6 +36,7 @@ from graft_dsl.python import expression, secret
 from graft_dsl.python.calls import UNDO_PREFIX, StepSpec, fingerprint
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.interaction import receive
+from graft_dsl.python.methods import is_bound_method, method_refusal
 from graft_dsl.python.recording import Argument, Recording, recording
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFile, FlowFunction, Task
@@ -92,6 +93,9 @@ def _target_of(task: Any, base: Path) -> str:
         from graft.usercode.by_value.pickling import store_task
 
         return store_task(function, base)
+    if is_bound_method(function):
+        problem, hint = method_refusal(function)
+        raise UsageError(problem, hint=hint)
     if "<" in function.__qualname__:
         hint = "workers find tasks by name, so define it with `def` outside the flow"
         raise UsageError(f"the task `{function.__name__}` is defined inside a function", hint=hint)

@@ -23,6 +23,7 @@ from graft.ids import HOOK_MARK
 from graft.plan import Node, Plan
 from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
+from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
     MAX_STEPS,
     CallResults,
@@ -376,7 +377,9 @@ class InvariantChecker:
         """Check the steps that were backing off when a deadline expired."""
         for name in waiting:
             node = self._planned[name].node
-            if node.retry is None or (backoff_ms := total_backoff_ms(node)) <= deadline_ms:
+            if node.retry is None or node.retry.attempts == UNLIMITED_ATTEMPTS:
+                continue  # a deadline is the intended end of unlimited retries
+            if (backoff_ms := total_backoff_ms(node)) <= deadline_ms:
                 continue
             text = (
                 f"`{name}` cannot use all {node.retry.attempts} attempts: its backoff totals about "

@@ -19,8 +19,10 @@ from graft.errors import AbsentValue
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import WaitAction
+from graft.plan.calls import CONTINUED_WAIT
 from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation
 from graft.sim.flow.cluster import FlowCluster
+from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
@@ -47,6 +49,7 @@ class Operators:
         self._simulation, self._seed, self._steps, self._known = simulation, seed, steps, known
         self.cluster: FlowCluster
         self.unblocked: list[str] = []
+        self.gaps: set[Gap] = set()
         self._interventions = 0
         self._history = 0  # the number of forced failovers
 
@@ -70,6 +73,10 @@ class Operators:
                 outcome = known.outcome
                 answer = AnswerWait(key[0], path, *target, action.signal, outcome.value, note=outcome.source)
                 self.cluster.after(known.took_us, self._submit, answer)
+            return
+        if node.doc == CONTINUED_WAIT and not mock.recorded:  # the same payload would be set aside forever
+            text = f"the type of the signal `{action.signal}` refuses its simulated payload"
+            self.gaps.add(Gap("step", name, text, "give the signal a valid payload with a mock"))
             return
         payload = self._payload(node, action, name)
         if mock.recorded:

@@ -39,7 +39,8 @@ REQUEST_FAILURES: Final = {
 AFTER_EFFECT: Final = (LOST_RESPONSE, LATE_RESPONSE)
 
 TASK_FAULT_NOUNS: Final = {TASK_CRASH: "crash point", REQUEST_FAILURE: "request failure"}
-PERMANENT: Final = 1000  # a failure count that outlasts any retry policy
+PERMANENT: Final = 1000  # a failure count that outlasts any limited retry policy
+LONGEST_OUTAGE: Final = 12  # the failures after which a fault leaves a step that would otherwise retry forever
 _NAME: Final = re.compile(rf"(.+):({END}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@[1-9][0-9]{{0,8}})")
 
 

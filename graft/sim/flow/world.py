@@ -24,6 +24,7 @@ from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import FailAction
 from graft.plan.calls import FUNCTION_NAME
+from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
     DUPLICATE_RUN,
     FORCED_FAILOVER,
@@ -61,7 +62,7 @@ from graft.sim.flow.steps import (
     known_name,
     task_name,
 )
-from graft.sim.flow.task_faults import TaskPoint
+from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -391,13 +392,15 @@ class FlowWorld:
         name = known_name(path, self.scenario.simulation.results)
         return "" if self.steps.functions is None or name in self.scenario.planned else name
 
-    def _failure_for(self, path: str, number: int) -> tuple[str, str]:
+    def _failure_for(self, path: str, number: int, *, is_endless: bool = False) -> tuple[str, str]:
         """Return the kind and name of the fault or mock failure for an attempt, or two empty strings."""
         if path in self.operators.unblocked:
             return "", ""  # the operator has fixed the cause
         disabled = {kind for kind, chance in self._mock(path).fails if not chance}
         for fault in self.trial.faults:
             if fault.step != path or fault.operation or number > max(1, fault.times) or fault.kind in disabled:
+                continue
+            if is_endless and number > LONGEST_OUTAGE:
                 continue
             if self.trial.takes(fault.name):
                 return fault.kind, fault.name
@@ -406,6 +409,12 @@ class FlowWorld:
             number = self.checker.measures.attempts(call)
         error = mocked_failure(mock, self.trial.seed, path, number)
         return (error, name) if error and self.trial.takes(name) else ("", "")
+
+    def _retries_forever(self, node: Node) -> bool:
+        """Return whether a step has unlimited attempts, and neither it nor the run has a deadline to end them."""
+        if node.retry is None or node.retry.attempts != UNLIMITED_ATTEMPTS:
+            return False
+        return node.total_timeout_ms is None and self.scenario.cluster.graph.plan.root.timeout_ms is None
 
     # Steps
 
@@ -419,7 +428,10 @@ class FlowWorld:
         self.log(f"{subject}starts {self._label(path)}{again}", attempt.process.id, opens=attempt.id)
         self._injection_point(attempt.process.id)
         self.checker.check_invariants()
-        failure, fault = self._failure_for(path, attempt.number)
+        is_endless = self._retries_forever(attempt.assignment.node)
+        if is_endless and attempt.number > PERMANENT:
+            self._stop_at_limit(f"`{path}` has failed {PERMANENT:,} times, and has unlimited attempts")
+        failure, fault = self._failure_for(path, attempt.number, is_endless=is_endless)
         if not failure:
             return ""
         self.fired[failure if failure in STEP_FAULTS else "step_error"] += 1
@@ -542,6 +554,7 @@ class FlowWorld:
             self.fired[failure] += 1
             self.log(f"`{path}` {'gets no answer' if failure == NO_ANSWER else 'will be rejected'}", fault=fault)
         self.operators.schedule_answer(process, key, path, failure)
+        self.covered.gaps |= self.operators.gaps
 
     def _run_changed(self, process: FlowMember, record: Run, status: str, reason: str) -> None:
         run = next(run for run in self.runs if run.start.id == record.id)

@@ -93,6 +93,7 @@ class FlowHost:
         self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
         self.step.is_called = True
         self._secret_params: dict[str, str] = {}  # names by value
+        self._warned: set[str] = set()
         self._decoders: dict[bool, Decoder] = {}
         context = Context()
         context.run(current.set, self.step)
@@ -210,6 +211,9 @@ class FlowHost:
         return self._decoders[allows_pickle]
 
     def template(self, spec: Any) -> bytes:
+        if (warning := spec.warning()) and warning not in self._warned:
+            self._warned.add(warning)
+            self.warn(warning)
         base = self._attempt.assignment.base
         return self._without_secrets(flow_runtime.template(self._flow, spec, self.execution.secrets, base))
 
