@@ -70,8 +70,9 @@ class InteractionReader:
             function = self._values.step(run.no, scope.no, self._values.graph(scope).body[-1])
             if function is not None and (function.is_suspended or function.status in FINAL):
                 continue
-            unseen = (*history.receipts, *run.buffered_answers)
-            if not history.seen or any(message.number in messages for message in unseen):
+            unseen = {receipt.number for receipt in history.receipts}
+            unseen.update(answer.number for answer in run.buffered_answers)
+            if not history.seen or not unseen.isdisjoint(messages):
                 statuses.append("pending" if function is None else function.status)
         return statuses
 
