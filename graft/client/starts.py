@@ -5,6 +5,7 @@ The client chooses every run id, so it can safely resend unacknowledged starts w
 
 from __future__ import annotations
 
+import math
 import secrets
 import time
 from collections import deque
@@ -57,7 +58,10 @@ class _PendingStart:
 
 
 class StartStream:
-    """A shared stream that runs in `nursery`, and accepts starts while `is_open`. Each times out after `seconds`."""
+    """A shared stream that runs in `nursery`, and accepts starts while `is_open`.
+
+    A start times out after `seconds` without a reply to any start. Until then the member is only busy, and it queues.
+    """
 
     def __init__(self, channel: Channel, nursery: trio.Nursery, seconds: float) -> None:
         self.channel, self._seconds = channel, seconds
@@ -65,6 +69,7 @@ class StartStream:
         self._pending: dict[str, _PendingStart] = {}  # by run id
         self._unsent = bytearray()
         self._wakeup = trio.Event()  # set when there is data to send, or the stream ends
+        self._replied_at = -math.inf
         self.is_open = self._is_used = True
         nursery.start_soon(self._run)
 
@@ -129,10 +134,11 @@ class StartStream:
             now = trio.current_time()
             wake_at = now + self._seconds  # no future start can expire sooner
             for pending in self._pending.values():
-                if pending.deadline <= now:
+                deadline = max(pending.deadline, self._replied_at + self._seconds)
+                if deadline <= now:
                     pending.end(self._unreachable(f"no response in {self._seconds:g} s"))
                 else:
-                    wake_at = min(wake_at, pending.deadline)
+                    wake_at = min(wake_at, deadline)
             await trio.sleep_until(wake_at)
 
     def _unreachable(self, reason: str) -> Unreachable:
@@ -147,6 +153,7 @@ class StartStream:
 
     def _on_reply(self, data: bytes) -> None:
         reply = pb.StartReply.FromString(data)
+        self._replied_at = trio.current_time()
         pending = self._pending.get(reply.run_id)
         if pending is not None:  # otherwise the caller was cancelled or timed out
             pending.end(start_error(reply))
@@ -185,6 +192,7 @@ class StartRequests:
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
         self._version = 0  # of the cluster, once a message has needed it
+        self._acknowledged_at = -math.inf  # when a start last succeeded
 
     def encode_plan(self, plan: Plan) -> tuple[bytes, str]:
         """Return the plan's canonical encoding and its hash."""
@@ -231,11 +239,24 @@ class StartRequests:
                 except Rejected as error:
                     if error.reason not in ("unknown_plan", "too_many_streams"):
                         raise
-            await channel.call("Workflows", "Start", request, timeout=calls.seconds)
+            await self._call_start(channel, request, calls.seconds)
 
         await calls.link.retry(attempt)
+        self._acknowledged_at = trio.current_time()
         self._sent.add(request.plan_hash)
         return request.run_id
+
+    async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> None:
+        """Make a unary call. Repeat it if it times out while other starts succeed, since the member is only busy."""
+        while True:
+            sent_at = trio.current_time()
+            try:
+                await channel.call("Workflows", "Start", request, timeout=seconds)
+                return
+            except Unreachable:
+                has_timed_out = trio.current_time() >= sent_at + seconds
+                if not (has_timed_out and self._acknowledged_at > sent_at):
+                    raise
 
     def _stream_over(self, channel: Channel, calls: ClientCalls) -> StartStream:
         if self._stream is None or self._stream.channel is not channel or not self._stream.is_open:

@@ -89,7 +89,8 @@ async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
     The loop runs in a dedicated task so that it never leaks into the caller's context. It is shielded and closed last,
     which lets a cancelled server shut down its connections cleanly.
     """
-    from graft.platform.asyncio_bridge import trio_asyncio  # it patches asyncio, so only a running server imports it
+    # This patches asyncio, so only a running server imports it.
+    from graft.platform.asyncio_bridge import batch_callbacks, trio_asyncio
 
     ready, stop = trio.Event(), trio.Event()
     loops: list[asyncio.AbstractEventLoop] = []
@@ -98,6 +99,7 @@ async def open_loop() -> AsyncIterator[asyncio.AbstractEventLoop]:
         with trio.CancelScope(shield=True):
             async with trio_asyncio.open_loop() as loop:
                 loop.set_exception_handler(_log_exception)
+                batch_callbacks(loop)
                 loops.append(loop)
                 ready.set()
                 await stop.wait()

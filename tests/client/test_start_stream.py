@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -112,6 +113,59 @@ async def test_each_start_has_its_own_deadline(autojump_clock: object, channel: 
                 askers.start_soon(start_at, at)
         nursery.cancel_scope.cancel()
     assert waited == [3] * 4
+
+
+async def test_starts_queue_for_as_long_as_the_member_acknowledges_others(autojump_clock: object) -> None:
+    channel: Any = Stream(lambda stream: None)
+    ended: dict[str, tuple[float, bool]] = {}
+
+    async def start_one(run_id: str) -> None:
+        try:
+            await starts.start(pb.StartRequest(run_id=run_id))
+        except Unreachable:
+            ended[run_id] = (trio.current_time(), False)
+        else:
+            ended[run_id] = (trio.current_time(), True)
+
+    async with trio.open_nursery() as nursery:
+        starts = StartStream(channel, nursery, 3)
+        async with trio.open_nursery() as callers:
+            for run_id in "abcd":
+                callers.start_soon(start_one, run_id)
+            for run_id in "abc":
+                await trio.sleep(2)
+                channel.take(pb.StartReply(run_id=run_id).SerializeToString())
+        nursery.cancel_scope.cancel()
+    assert ended == {"a": (2, True), "b": (4, True), "c": (6, True), "d": (9, False)}
+
+
+class Busy:
+    """A fake link and channel, whose member acknowledges one unary start every two seconds, except for `stuck`."""
+
+    def __init__(self) -> None:
+        self._turn = trio.Lock()
+
+    async def retry(self, attempt: Any) -> None:
+        await attempt(self, 0)
+
+    async def call(self, service: str, method: str, request: pb.StartRequest, *, timeout: float) -> None:  # noqa: ASYNC109
+        with trio.move_on_after(timeout):
+            if request.run_id == "stuck":
+                await trio.sleep_forever()
+            async with self._turn:
+                await trio.sleep(2)
+                return
+        raise Unreachable("no response", address="a:1")
+
+
+async def test_unary_starts_are_repeated_while_others_succeed(autojump_clock: object) -> None:
+    calls: Any = SimpleNamespace(link=Busy(), seconds=3, environment=b"local")
+    requests = StartRequests()
+    async with trio.open_nursery() as nursery:
+        for run_id in "abc":
+            nursery.start_soon(requests.start, calls, Start(TINY, run_id=run_id))
+        with pytest.raises(Unreachable):
+            await requests.start(calls, Start(TINY, run_id="stuck"))
 
 
 class Answers:

@@ -104,3 +104,16 @@ def test_import_order_does_not_matter(before: str) -> None:
     """Applications may use grpclib or asyncio alongside `graft.Client`, and must get no warnings."""
     program = f"import sys\n{before}\n{SERVED}"
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=60)
+
+
+async def test_ready_callbacks_share_an_iteration_of_trio() -> None:
+    """Otherwise a reply waits for as many iterations as there are callbacks ahead of it."""
+    iteration = 0
+    iterations: list[int] = []
+    async with open_loop() as loop:
+        for _ in range(50):
+            loop.call_soon(lambda: iterations.append(iteration))
+        while len(iterations) < 50:
+            await trio.lowlevel.checkpoint()
+            iteration += 1
+    assert len(set(iterations)) <= 2
