@@ -2,9 +2,11 @@
 
 import os
 import sys
+from collections import Counter
 
 import pytest
 
+from graft.app.flows.loading import compile_flow
 from graft.config import load
 from graft.errors import InvalidConfig, UsageError
 from graft.member.server.monitoring import tracing
@@ -143,3 +145,36 @@ def test_missing_extra_is_named(monkeypatch, collector):
 def test_endpoint_needs_a_path(collector):
     with pytest.raises(InvalidConfig, match="a URL with a path"):
         load(flags={"tracing.endpoint": collector.url.removesuffix("/v1/traces")})
+
+
+RESTARTING = """
+import graft
+
+@graft.task
+def work() -> None: ...
+
+@graft.flow
+async def inner() -> None:
+    await work()
+
+@graft.flow
+async def twice(again: bool = True) -> None:
+    await work()
+    await work()
+    await graft.sleep("1ms")
+    await inner()
+    if again:
+        graft.restart(again=False)
+"""
+
+
+@pytest.mark.slow
+async def test_steps_before_a_restart_keep_their_names(tmp_path, collector):
+    (tmp_path / "restarting.py").write_text(RESTARTING)
+    plan = compile_flow(f"{tmp_path}/restarting.py:twice").plan
+    field = Field(tmp_path, "a")
+    async with field.open("a", "a", **{"tracing.endpoint": collector.url}), field.client() as client:
+        await client.wait(await client.start(plan, base=tmp_path))
+        root = await until(lambda: collector.named("run twice"))
+    names = Counter(line.strip() for line in collector.tree(root))
+    assert (names["call"], names["work"], names["sleep"], names["inner"]) == (0, 6, 2, 2)

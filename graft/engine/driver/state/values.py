@@ -26,7 +26,7 @@ from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO_INPUTS, Run, Scope, Step, value_key
 from graft.errors import AbsentValue
 from graft.namespaces import unqualified
-from graft.plan import Block, ErrorRecord, Param
+from graft.plan import Block, ErrorRecord, Node, Param
 from graft.plan.calls import ARGUMENTS
 from graft.plan.spilled import decode_stored
 from graft.plan.state import initial
@@ -126,6 +126,14 @@ class Values:
 
     def call_name(self, run: int, scope: int, ordinal: int) -> str:
         return self._view.call_name(run, scope, ordinal)
+
+    def call_node(self, scope: Scope, ordinal: int) -> Node:
+        """Return the node of a call, or of its undo in a scope that undoes, even if its flow has restarted since."""
+        template = self._view.call_template(scope.run, scope.no if scope.of == NONE else scope.of, ordinal)
+        block = template.blocks[0]
+        if scope.of != NONE and block.undo is not None:
+            block = template.blocks[block.undo]
+        return block.nodes[0]
 
     def items(self, run: int, scope: int) -> MapItems:
         key = (run, scope, self.scope(run, scope).items)  # a retry may reuse the scope for other items

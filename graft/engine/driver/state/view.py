@@ -12,7 +12,7 @@ import msgspec
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Change, Happened, HistoryEvent, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
-from graft.engine.journal import Journal, decode_call, read_rows, template_graph
+from graft.engine.journal import TIMER, Journal, decode_call, read_rows, template_graph
 from graft.engine.records import (
     ADDED,
     ARTIFACTS,
@@ -357,6 +357,11 @@ class StateView:
     def call_name(self, run: int, scope: int, ordinal: int) -> str:
         """Return the name of a call's step, even if its flow has restarted since."""
         return decode_call(self._value(value_key(run, scope, ordinal, CALL))).name
+
+    def call_template(self, run: int, scope: int, ordinal: int) -> PlanGraph:
+        """Return the template of a call, even if its flow has restarted since."""
+        digest = decode_call(self._value(value_key(run, scope, ordinal, CALL))).call.template
+        return template_graph(self._value(template_key(run, digest))) if digest else TIMER
 
     def _value(self, key: bytes) -> bytes:
         if (data := self.get("values", key)) is None:

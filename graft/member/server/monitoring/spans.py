@@ -16,6 +16,7 @@ from attrs import define
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened, HistoryEvent
+from graft.engine.journal import FORGOTTEN
 from graft.engine.records import NONE, UNDO, Run, digest
 from graft.namespaces import namespace_of, unqualified
 from graft.plan import Node
@@ -60,7 +61,10 @@ def async_node(values: Values, run: int, event: HistoryEvent) -> Node | None:
     """Return the node of an event's step if that belongs to an async flow, or else None."""
     scope = values.scope(run, event.scope)
     graph = values.graph(scope)
-    return None if graph.journal is None or event.ordinal == UNDO else graph.nodes[event.ordinal]
+    if graph.journal is None or event.ordinal == UNDO:
+        return None
+    node = graph.nodes[event.ordinal]
+    return values.call_node(scope, event.ordinal) if node is FORGOTTEN else node
 
 
 @define
