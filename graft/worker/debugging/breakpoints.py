@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+import graft.flow_runtime as flow_runtime
 from graft.usercode import Skip
 from graft.worker.attempt import RunningAttempt
 from graft.worker.debugging.terminal import POST_MORTEM, Terminal
@@ -16,6 +17,11 @@ from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import calling_step
 from graft.worker.python.exceptions import as_raised, to_failure
 from graft.worker.python.import_hooks import when_imported
+
+IN_A_FLOW = (
+    "the debugger cannot stop in the function of an async flow, which is replayed and has a time limit; "
+    "move the breakpoint into a task, or run the flow with `graft.testing.play`"
+)
 
 
 def hook_pdb() -> None:
@@ -42,7 +48,8 @@ def _set_trace(*, header: str | None = None, **options: Any) -> None:
         debugger = StepDebugger(step.attempt, step, header or "stopped in the debugger")
     else:
         location = f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
-        step.log.note(f"ignored the breakpoint at {location}: the step has no terminal")
+        reason = "the step has no terminal" if flow_runtime.running.get(None) is None else IN_A_FLOW
+        step.log.note(f"ignored the breakpoint at {location}: {reason}")
         return
     debugger.set_trace(frame, **options)
 

@@ -90,6 +90,10 @@ def limited():
     timed()
 
 @flow
+async def awaiting():
+    breakpoint()
+
+@flow
 def owner():
     sleeps()
 
@@ -189,6 +193,13 @@ def test_a_script_lends_its_terminal(tmp_path, monkeypatch):
         enter(terminal, "continue")
         terminal.see("result 7")
         assert terminal.end() == 0
+
+
+def test_a_breakpoint_in_the_function_of_an_async_flow_names_the_alternatives(tmp_path):
+    code, _, err = graft_process("run", "flow.py:awaiting", "--logs", "all", cwd=tmp_path)
+    assert code == 0, err
+    assert "the debugger cannot stop in the function of an async flow" in err
+    assert "has no terminal" not in err
 
 
 def test_breakpoints_are_ignored_without_a_terminal(tmp_path):
