@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
+from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
@@ -41,6 +42,7 @@ from graft.worker.files.file_clock import wait_for_file_clock
 from graft.worker.workspace import Workspace
 
 STAGING_PREFIX: Final = ".new-"
+MAX_UNPACKING: Final = 8  # copies of one bundle at a time, so that a burst of runs leaves threads for requests
 
 
 class Workspaces(Stage):
@@ -63,6 +65,7 @@ class Workspaces(Stage):
         self._root, self._boot = directory.resolve(), boot_id()[:8]
         self._owner_of = owner_of or (lambda run_id: self._root / FILES)
         self._directories = RunDirectories(host, self._root, nursery)
+        self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
     def prepare(self, attempt: Attempt) -> Outcome | Wait | None:
         assignment = attempt.assignment
@@ -135,7 +138,7 @@ class Workspaces(Stage):
         return outcome if is_current or assignment.trial_base is not None else Outcome("cancelled")
 
     async def _ensure_unpacked(self, paths: RunPaths, bundle: str, owner: Path, is_read_only: bool) -> None:
-        async with paths.unpacking:
+        async with paths.unpacking, self._unpacking.setdefault(bundle, trio.CapacityLimiter(MAX_UNPACKING)):
             if bundle in paths.unpacked:
                 return
             target = self._bundle_path(paths, bundle)
