@@ -411,8 +411,11 @@ def _check_body(body: object) -> None:
 
 
 def _encode(value: Any, subject: str, order: Any = None) -> bytes:
+    encoder = Encoder(None)
+    if order is not None:  # a digest, which must match those that earlier releases have committed
+        encoder.history_version = 0
     try:
-        return msgspec.json.encode(exact_value(value, lambda: Encoder(None)), order=order)
+        return msgspec.json.encode(exact_value(value, lambda: encoder), order=order)
     except CodecError as error:
         raise TransactionError(f"{subject}{error.path} {error.message}", hint=error.hint) from None
     except ValueError as error:  # such as a lone surrogate

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol, Self
 from attrs import define
 
 from graft.async_flows import scopes
-from graft.async_flows.exceptions import FlowError, with_origin
+from graft.async_flows.exceptions import FlowError, origin_of, with_origin
 from graft.async_flows.loop import FlowLoop, StepWaiter, Surroundings, Task, is_from_anyio
 from graft.plan.calls import MAX_TEXT, Call
 from graft.values import Decoder
@@ -317,14 +317,17 @@ class Map(_Awaitable):
         return self
 
     async def _run(self) -> Any:
-        results, errors = dict.fromkeys(self._steps), list[Exception]()
+        results, errors = dict.fromkeys(self._steps), list[BaseException]()
         remaining = iter(self._steps.items())
 
         async def work(cancel: Callable[[], None]) -> None:
             for key, step in remaining:
                 try:
                     results[key] = await step
-                except Exception as error:
+                except BaseException as error:
+                    is_from_task = origin_of(error) is not None and not isinstance(error, asyncio.CancelledError)
+                    if not (is_from_task or isinstance(error, Exception)):
+                        raise
                     errors.append(error)
                     if len(errors) > self._tolerance:
                         return cancel()

@@ -7,6 +7,7 @@ A tag is a table with the single key `TAG`, at any depth of a stored value. Its 
     json      the form for requests and output, if it differs from the view
     state     further content that the codec needs
     type      the class, dtype or time zone
+    class     the description of a class that was made at run time (see `graft.values.class_descriptions`)
     summary   a description of an *opaque* value, which has a payload instead of a view
     length    the `len()` of an opaque value
     items     the elements of an array that the plan maps over

@@ -155,7 +155,8 @@ class ResultType:
 def restore_sub_flow(function: FlowFunction, outputs: Any, decoder: Decoder) -> Any:
     """Return the result of a flow that an async flow has awaited."""
     hints = _hints(function.function)
-    return ResultType(_result_of(function), ANY, hints.get("return", Any), {}, hints).restore(outputs, decoder)
+    result_type = ResultType(_result_of(function), ANY, hints.get("return", Any), {}, hints)
+    return decoder.stabilize(result_type.restore(outputs, decoder))
 
 
 @lru_cache(maxsize=64)

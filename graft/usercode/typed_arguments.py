@@ -44,7 +44,7 @@ def convert_typed(annotation: Any, value: Any, decoder: Decoder, is_instance: Is
 def convert_result(annotation: Any, value: Any, decoder: Decoder) -> Any:
     """Decode the result of a built-in step to the class in its `returns`. Raises ValueError for a mismatch."""
     try:
-        return convert_typed(annotation, value, decoder, None)
+        return decoder.stabilize(convert_typed(annotation, value, decoder, None))
     except TypeError as error:
         raise ValueError(str(error)) from None
 

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from pathlib import Path
+from types import MemberDescriptorType
 from typing import Any, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 Importer = Callable[[str], Any]
 """A function that imports a module by name, or raises ImportError or LookupError."""
 
 sent_with: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
 """The classes that arrived with a by-value task, and its target."""
+
+rebuilt_classes: Final[WeakSet[type]] = WeakSet()
+"""The classes that Graft has made, under the names of others (`graft.values.class_descriptions`)."""
 
 
 def class_reference(cls: type) -> str:
@@ -44,21 +49,21 @@ def find_class(reference: str, importer: Importer) -> type:
     try:
         target = load_module(module, importer)
     except (ImportError, LookupError):
-        if cls := _loaded_class(reference):
+        if cls := loaded_class(reference):
             return cls
         raise
     for part in name.split("."):
         target = getattr(target, part, None)
-    if cls := target if isinstance(target, type) else _loaded_class(reference):
+    if cls := target if isinstance(target, type) else loaded_class(reference):
         return cls
     raise LookupError(f"the class `{name}` is not defined at the top level of the module `{module}`")
 
 
-def _loaded_class(reference: str) -> type | None:
+def loaded_class(reference: str) -> type | None:
     """Find the latest definition of a class that is local to a function, or was sent by value."""
     name = reference.partition(":")[2]
     matches = [cls for cls in subclasses(object) if cls.__qualname__ == name and qualified_name(cls) == reference]
-    return matches[-1] if matches else None
+    return next((cls for cls in reversed(matches) if cls not in rebuilt_classes), None)
 
 
 def subclasses(cls: type) -> Iterator[type]:
@@ -67,3 +72,11 @@ def subclasses(cls: type) -> Iterator[type]:
     for subclass in direct:
         yield subclass
         yield from subclasses(subclass)
+
+
+@lru_cache(maxsize=1024)
+def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
+    """Return the descriptors of the attributes that instances hold outside their `__dict__`, by name."""
+    members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
+    slots = {name: member for name, member in members.items() if isinstance(member, MemberDescriptorType)}
+    return {name: slot for name, slot in slots.items() if not name.startswith("__")}

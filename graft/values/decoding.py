@@ -10,11 +10,13 @@ from importlib import import_module
 from typing import Any, BinaryIO
 
 from graft.errors import GraftError
-from graft.plan.calls import HISTORY_VERSION
 from graft.plan.tags import Body, describe, is_hint, json_form, tag_body, view
+from graft.values.class_descriptions import field_names, parse_description
 from graft.values.classes import Importer, find_class, load_module, qualified_name
 from graft.values.payloads import PayloadStore
 from graft.values.registry import CodecError, codecs_of, registered
+from graft.values.run_time_classes import RunTimeClasses
+from graft.values.sets import with_stable_sets
 
 
 def decode(
@@ -32,14 +34,28 @@ class Decoder:
     ) -> None:
         self._store, self._pickle, self._importer = store, pickle, importer
         self._classes: dict[str, type] = {}
+        self._preferred: dict[str, type] = {}
         self._store_error: Exception | None = None
-        self.history_version = HISTORY_VERSION  # older for the function of an async flow with an older history
+        self.history_version: int | None = None  # of the async flow whose function gets the values, if one does
+        self.codecs: dict[str, Callable[[Body], Any]] = {}  # for further tags, such as those inside an exception
+        self.run_time_classes = RunTimeClasses()
         self.on_restored: Callable[[Any, Any], None] | None = None  # gets each value that had a tag, and that tag
         self.task_classes: Callable[[str], Iterable[type]] = lambda _: ()  # loads a by-value task; workers only
 
+    @property
+    def is_replayed(self) -> bool:
+        """True if the values are for an async flow, in a history that must see the same ones in every process."""
+        return self.history_version is not None and self.history_version > 0
+
+    def stabilize(self, value: Any) -> Any:
+        """Return a value that was converted from JSON, with the sets that `decode` would have given it."""
+        return with_stable_sets(value) if self.is_replayed else value
+
     def prefer(self, classes: Iterable[type]) -> None:
         """Use these classes instead of importing them. A reloaded module may have others of the same names."""
-        self._classes.update((qualified_name(cls), cls) for cls in classes)
+        preferred = {qualified_name(cls): cls for cls in classes}
+        self._preferred |= preferred
+        self._classes |= preferred
 
     def decode(self, stored: Any) -> Any:
         """Return a new Python value that shares nothing with `stored`. Raises CodecError."""
@@ -59,7 +75,7 @@ class Decoder:
         except Exception as error:
             if isinstance(error, GraftError) or error is self._store_error:
                 raise
-            raise CodecError(f"cannot restore {describe(body)}: {error}") from error
+            raise CodecError(f"cannot restore {_describe(body)}: {error}") from error
         if self.on_restored is not None:
             self.on_restored(value, stored)
         return value
@@ -67,6 +83,8 @@ class Decoder:
     def _restore(self, body: Body) -> Any:
         if "module" in body:
             return self._custom(body)
+        if body["codec"] in self.codecs:
+            return self.codecs[body["codec"]](body)
         if body["codec"] == "dict":
             return dict(self.decode(body["state"]))
         if body["codec"] == "pickle":
@@ -99,15 +117,29 @@ class Decoder:
         with self.open(body) as file:
             return Unpickler(file).load()
 
-    def find_class(self, reference: str, base: type = object) -> Any:
-        """Return the subclass of `base` that a reference names."""
+    def class_of(self, body: Body, base: type = object) -> Any:
+        """Return the subclass of `base` that `Encoder.identify` has described in a tag."""
+        return self.find_class(body["type"], base, body.get("class", ""))
+
+    def find_class(self, reference: str, base: type = object, description: str = "") -> Any:
+        """Return the subclass of `base` that a reference names, or else a description if it was made at run time."""
+        cls = self._described_class(reference, description) if description else self._named_class(reference)
+        if not issubclass(cls, base):
+            raise TypeError(f"`{reference}` is not a subclass of {base.__name__}")
+        return cls
+
+    def _described_class(self, reference: str, description: str) -> type:
+        preferred = self._preferred.get(reference)
+        if preferred is not None and field_names(preferred) == parse_description(description).fields:
+            return preferred
+        return self.run_time_classes.find(description, self.find_class, lambda name: load_module(name, self._importer))
+
+    def _named_class(self, reference: str) -> type:
         reference, _, target = reference.partition("@")
         if target and reference not in self._classes:
             self._classes = {qualified_name(cls): cls for cls in self.task_classes(target)} | self._classes
         if reference not in self._classes:
             self._classes[reference] = find_class(reference, self._importer)
-        if not issubclass(self._classes[reference], base):
-            raise TypeError(f"`{reference}` is not a subclass of {base.__name__}")
         return self._classes[reference]
 
     def open(self, body: Body) -> BinaryIO:
@@ -121,3 +153,10 @@ class Decoder:
         except Exception as error:
             self._store_error = error
             raise
+
+
+def _describe(body: Body) -> str:
+    """Describe a value, with the name of its class if that is a user's."""
+    if body["codec"] in ("enum", "namedtuple", "record", "pydantic.model"):
+        return f"a stored {body['type'].partition(':')[2].partition('@')[0]}"
+    return describe(body)

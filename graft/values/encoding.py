@@ -20,6 +20,7 @@ import msgspec
 from graft.plan.calls import HISTORY_VERSION
 from graft.plan.python_types import ITERATED, ValuePath, field_values, is_array
 from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
+from graft.values.class_descriptions import description_of, loss_of
 from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
@@ -134,6 +135,8 @@ class Encoder:
         self._arrays: dict[int, tuple[Any, Any]] = {}  # each tag and its array, by the `id` of the tag's body
         self.history_version = HISTORY_VERSION  # older for the arguments in an older history, which are hashed
         self.substitute: Substitute = lambda value, tag: tag
+        self.run_time_classes: dict[type, None] = {}  # those of the values so far, which no name identifies
+        self.warnings: dict[str, None] = {}  # about what the values so far may lose
         self.is_exact = False  # whether the last value was stored exactly
 
     def encode(self, value: Any) -> Any:
@@ -204,6 +207,21 @@ class Encoder:
     def items(self, values: Iterable[Any]) -> list[Any]:
         return [self.exact(item, index) for index, item in enumerate(values)]
 
+    def identify(self, cls: type) -> Body:
+        """Return the fields of a tag from which `Decoder.class_of` finds a class."""
+        body = {"type": class_reference(cls)}
+        if self.history_version == 0:
+            return body
+        if loss := loss_of(cls):
+            self.warn(loss)
+        if description := description_of(cls):
+            self.run_time_classes[cls] = None
+            body["class"] = description
+        return body
+
+    def warn(self, text: str) -> None:
+        self.warnings[text] = None
+
     def _tagged(self, value: Any) -> Any:
         cls = type(value)
         if cls in registered:
@@ -264,7 +282,11 @@ class Encoder:
 
     def embedded(self) -> Encoder:
         """Return an encoder for values inside a payload, which must not hide blob references or pickles."""
-        return Encoder(None, secrets=self._secrets)
+        encoder = Encoder(None, secrets=self._secrets)
+        encoder.history_version = self.history_version
+        encoder.run_time_classes = self.run_time_classes
+        encoder.warnings = self.warnings
+        return encoder
 
 
 def _failure(value: Any, reason: Exception) -> CodecError:

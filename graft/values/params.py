@@ -10,7 +10,7 @@ names of its fields to their keys in the view, where they differ.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from graft.errors import ExpressionError
 from graft.plan.python_types import is_model
@@ -30,6 +30,8 @@ from graft.plan.tags import (
 )
 from graft.values.classes import class_reference
 from graft.values.encoding import has_part
+
+_IDENTITIES: Final = ("class", "member", "flags", "bits", "fields", "unset", "arguments")  # fields of tags
 
 
 def mark_param(stored: Any, value: Any, submitted: Any) -> Any:
@@ -111,3 +113,13 @@ def unmarked(stored: Any, _: None = None) -> Any:
     if names:
         body["value"] = wrap({names.get(key, key): part for key, part in view(body["value"]).items()})
     return {TAG: body}
+
+
+def without_identities(stored: Any, _: None = None) -> Any:
+    """Return a param as releases before cluster version 13 stored it, to recognize a run that one of them started."""
+    if (body := tag_body(stored)) is None:
+        return map_children(without_identities, stored)
+    body = {key: without_identities(part) if key in CONTENT else part for key, part in body.items()}
+    if body["codec"] in ("set", "frozenset"):
+        body["value"] = sorted(body["value"], key=repr)
+    return {TAG: {key: part for key, part in body.items() if key not in _IDENTITIES}}

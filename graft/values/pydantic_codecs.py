@@ -6,14 +6,20 @@ fields would be lost, and a subclass in a field would become its base class.
 
 from __future__ import annotations
 
-from functools import lru_cache
+import copy
+from collections.abc import Callable
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 import pydantic
+from pydantic_core import PydanticCustomError, PydanticKnownError, PydanticUndefined
 
 from graft.plan.python_types import is_model
 from graft.plan.tags import Body, escape, make_tag
+from graft.values.class_descriptions import resolve_type, type_expression
 from graft.values.classes import class_reference, subclasses
+from graft.values.record_codecs import constant_default, removed_field, required_field
+from graft.values.sets import with_stable_sets
 
 if TYPE_CHECKING:
     from graft.values.decoding import Decoder
@@ -42,18 +48,31 @@ def encode(value: Any, encoder: Encoder) -> Any:
     body = {"value": encoder.exact(value.root if cls.__pydantic_root_model__ else fields)}
     if any(state):
         body["state"] = encoder.exact(state)
-    if _customizes_json(cls):
+    if customizes_json(cls):
+        dumped = value if encoder.history_version == 0 else with_stable_sets(value)  # its sets become lists
         try:
-            body["json"] = escape(value.model_dump(mode="json", warnings=False))
+            body["json"] = escape(dumped.model_dump(mode="json", warnings=False))
         except ValueError:  # a field has no JSON form, so the model is opaque outside Python
             body["json"] = make_tag(cls.__name__)
     if origin := cls.__pydantic_generic_metadata__["origin"]:
         body["generic"] = cls.__name__
-    return make_tag("pydantic.model", type=class_reference(origin or cls), **body)
+        if encoder.history_version > 0:
+            body |= _type_arguments(cls, encoder)
+    return make_tag("pydantic.model", **encoder.identify(origin or cls), **body)
+
+
+def _type_arguments(cls: Any, encoder: Encoder) -> Body:
+    """Return the field of a tag that has the `int` of a `Page[int]`."""
+    try:
+        return {"arguments": list(map(type_expression, cls.__pydantic_generic_metadata__["args"]))}
+    except TypeError as error:
+        problem = f"after a restart, the class `{cls.__name__}` may lose its type arguments ({error})"
+        encoder.warn(f"{problem}; derive a class from it at the top level of a module")
+        return {}
 
 
 @lru_cache(maxsize=256)
-def _customizes_json(cls: Any) -> bool:
+def customizes_json(cls: Any) -> bool:
     """Return whether a model configures its own serialization, which then applies to requests and output."""
     decorators, fields = cls.__pydantic_decorators__, cls.model_fields.values()
     serializers = (pydantic.PlainSerializer, pydantic.WrapSerializer)
@@ -70,18 +89,26 @@ def decode(body: Body, decoder: Decoder) -> Any:
     value = decoder.decode(body["value"])
     if body["codec"] == "pydantic.value":
         return _adapter(decoder.find_class(body["type"])).validate_python(value)
-    cls = decoder.find_class(body["type"], pydantic.BaseModel)
-    if "generic" in body:  # instances of `Page[Order]` and of `Page` are equal
+    cls = decoder.class_of(body, pydantic.BaseModel)
+    if "arguments" in body and cls.__pydantic_generic_metadata__["parameters"]:
+        cls = cls[tuple(resolve_type(argument, decoder.find_class) for argument in body["arguments"])]
+    elif "generic" in body:  # instances of `Page[Order]` and of `Page` are equal
         cls = next((subclass for subclass in subclasses(cls) if subclass.__name__ == body["generic"]), cls)
     unset, private = decoder.decode(body.get("state", [[], None]))
     stored = {"root": value} if cls.__pydantic_root_model__ else value
     stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}
-    attributes = {"__pydantic_fields_set__": stored.keys() - unset, "__dict__": _take_fields(cls, stored)}
+    attributes = {"__pydantic_fields_set__": stored.keys() - unset, "__dict__": _take_fields(cls, stored, decoder)}
     allows_extra = cls.model_config.get("extra") == "allow"
     if stored and not allows_extra:
-        raise TypeError(f"{cls.__name__} no longer has the field `{min(stored)}`")
+        raise removed_field(cls, min(stored))
     model = cls.__new__(cls)
     private = private or ({} if cls.__private_attributes__ else None)
+    if private is not None and decoder.history_version != 0:
+        for name, attribute in cls.__private_attributes__.items():
+            if name not in private and attribute.default is not PydanticUndefined:
+                private[name] = copy.deepcopy(attribute.default)
+            elif name not in private and attribute.default_factory is not None:
+                private[name] = _default(cls, name, attribute.default_factory, decoder)
     model.__setstate__(
         attributes | {"__pydantic_extra__": stored if allows_extra else None, "__pydantic_private__": private}
     )
@@ -90,11 +117,30 @@ def decode(body: Body, decoder: Decoder) -> Any:
     return model
 
 
-def _take_fields(cls: Any, stored: dict[str, Any]) -> dict[str, Any]:
+def _take_fields(cls: Any, stored: dict[str, Any], decoder: Decoder) -> dict[str, Any]:
     """Remove the model's fields from `stored` and return them. A field that was added since gets its default."""
     fields = {}
     for name, field in cls.model_fields.items():
-        if name not in stored and field.is_required():
-            raise TypeError(f"{cls.__name__} requires the field `{name}`, which the stored value lacks")
-        fields[name] = stored.pop(name) if name in stored else field.get_default(call_default_factory=True)
+        if name in stored:
+            fields[name] = stored.pop(name)
+        elif field.is_required():
+            raise required_field(cls, name)
+        elif field.default_factory is None:
+            fields[name] = field.get_default()
+        else:
+            fields[name] = _default(cls, name, partial(field.get_default, call_default_factory=True), decoder)
     return fields
+
+
+def _default(cls: type, name: str, factory: Callable[[], Any], decoder: Decoder) -> Any:
+    return constant_default(cls, name, factory) if decoder.is_replayed else factory()
+
+
+def with_custom_errors(errors: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Prepare the `errors()` of a `ValidationError` for `from_exception_data`, which knows only its own types."""
+    for error in (error for error in errors if type(error["type"]) is str):
+        try:
+            PydanticKnownError(error["type"], error.get("ctx"))
+        except (KeyError, TypeError):
+            error["type"] = PydanticCustomError(error["type"], error["msg"], error.get("ctx"))
+    return errors

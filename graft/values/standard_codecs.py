@@ -1,4 +1,4 @@
-"""Exact codecs for the standard library's types and for record classes. A view is the documented JSON form."""
+"""Exact codecs for the standard library's types. A view is the documented JSON form."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from enum import Enum
 from fractions import Fraction
 from importlib import import_module
 from pathlib import PosixPath, PurePosixPath, PureWindowsPath
@@ -18,9 +17,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from graft.plan.python_types import field_annotations
 from graft.plan.tags import Body, make_tag
-from graft.values.classes import class_reference
+from graft.values import record_codecs
+from graft.values.sets import BUILT_IN_SETS, stable_set
 
 if TYPE_CHECKING:
     from graft.values.decoding import Decoder
@@ -44,26 +43,17 @@ _CLASSES: Final[dict[str, Any]] = {
 
 
 def supports(cls: Any) -> bool:
-    return _CLASSES.get(cls.__name__) is cls or issubclass(cls, Enum) or field_annotations(cls) is not None
+    return _CLASSES.get(cls.__name__) is BUILT_IN_SETS.get(cls, cls) or record_codecs.supports(cls)
 
 
 def encode(value: Any, encoder: Encoder) -> Any:
-    cls = type(value)
-    if isinstance(value, Enum):
-        return make_tag("enum", type=class_reference(cls), value=encoder.exact(value.value))
+    cls = BUILT_IN_SETS.get(type(value), type(value))
     if _CLASSES.get(cls.__name__) is cls:
-        return make_tag(cls.__name__, **_fields(value, encoder))
-    if isinstance(value, tuple):
-        return make_tag("namedtuple", type=class_reference(cls), value=encoder.items(value))
-    names = _stored_names(cls)
-    fields = {key: getattr(value, name) for key, name in names.items() if hasattr(value, name)}
-    others = {name: part for name, part in getattr(value, "__dict__", {}).items() if name not in names.values()}
-    others.pop("__orig_class__", None)
-    return make_tag("record", type=class_reference(cls), value=encoder.exact(fields), state=encoder.exact(others))
+        return make_tag(cls.__name__, **_fields(cls, value, encoder))
+    return record_codecs.encode(value, encoder)
 
 
-def _fields(value: Any, encoder: Encoder) -> Body:
-    cls = type(value)
+def _fields(cls: type, value: Any, encoder: Encoder) -> Body:
     if cls in _NUMBERS:
         return {"state": str(value)}
     if cls is timedelta:
@@ -85,14 +75,13 @@ def _fields(value: Any, encoder: Encoder) -> Body:
 
 
 def decode(body: Body, decoder: Decoder) -> Any:
-    codec, value = body["codec"], decoder.decode(body.get("value"))
+    codec = body["codec"]
+    if codec in record_codecs.CODECS:
+        return record_codecs.decode(body, decoder)
+    value = decoder.decode(body.get("value"))
     match codec:
-        case "enum":
-            return decoder.find_class(body["type"], Enum)(value)
-        case "namedtuple":
-            return decoder.find_class(body["type"], tuple)._make(value)
-        case "record":
-            return _record(decoder.find_class(body["type"]), value, decoder.decode(body["state"]))
+        case "set" | "frozenset" if decoder.is_replayed:
+            return stable_set(_CLASSES[codec], value)
         case "timedelta":
             return timedelta(*body["type"])
         case "datetime" | "time":
@@ -107,27 +96,6 @@ def decode(body: Body, decoder: Decoder) -> Any:
     if (cls := _CLASSES.get(codec)) is None:
         raise LookupError("this version of Graft has no such codec")
     return cls(body["state"]) if cls in _NUMBERS else _FROM_VIEW[cls](value)
-
-
-def _stored_names(cls: type) -> dict[str, str]:
-    """Return the attribute name for each key of a record's JSON form."""
-    names = field_annotations(cls)
-    if names is None:
-        raise TypeError(f"`{class_reference(cls)}` is not a record class")
-    return dict(zip(getattr(cls, "__struct_encode_fields__", names), names, strict=True))
-
-
-def _record(cls: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
-    """Rebuild an instance with the attributes that it had, whatever its hooks would do to them."""
-    names = _stored_names(cls)
-    if removed := fields.keys() - names.keys():
-        raise TypeError(f"{cls.__name__} no longer has the field `{min(removed)}`")
-    attributes = {names[key]: part for key, part in fields.items()}
-    is_struct = issubclass(cls, msgspec.Struct)
-    instance = cls(**attributes) if is_struct else object.__new__(cls)
-    for name, part in (attributes | others).items():
-        (msgspec.structs.force_setattr if is_struct else object.__setattr__)(instance, name, part)
-    return instance
 
 
 def encode_zone(zone: tzinfo | None) -> Any:

@@ -17,7 +17,6 @@ from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
 from graft.plan.error_types import UNUSABLE_RESULT, matches
-from graft.plan.spilled import INLINE_BYTES
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
@@ -347,8 +346,7 @@ class RunningAttempt:
             return None
         from graft.async_flows.exceptions import store_exception
 
-        data = self.redact_result(store_exception(failure.group or failure.exception))
-        return data if len(data) <= INLINE_BYTES else None
+        return store_exception(failure.group or failure.exception, self.redact_result, self.warn)
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
         """Add the attempt's artifacts, and its warning or a note on ignored files, to `outcome`."""

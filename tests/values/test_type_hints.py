@@ -260,7 +260,7 @@ def kind(value: Decimal | str) -> str: return type(value).__name__
 @task
 def echo(value): return value
 @task
-def row(): return {"day": date(2026, 1, 2)}
+def row(): return {"day": date(2026, 1, 2), "cell": (1, 2), "names": {7: "ann"}}
 @task
 def day(row: dict) -> str: return row["day"]
 @task
@@ -301,7 +301,7 @@ def cli(tmp_path):
 def test_tasks_receive_what_was_returned(cli):
     assert cli("run", "hinted.py:plain_price").returncode == 0  # caches a result without the hint that `kind` needs
     for _ in range(2):  # the second run takes the shipments from the cache
-        done = cli("run", "hinted.py:main", "--logs", "all")
+        done = cli("run", "hinted.py:main")
         assert json.loads(done.stdout or "null") == {
             "fees": [0, 7],
             "next": "2026-03-29T09:00:00+02:00",
@@ -314,6 +314,8 @@ def test_tasks_receive_what_was_returned(cli):
         }, done.stderr
     [warning] = [line for line in done.stderr.splitlines() if "warning" in line]
     assert "the result.day has the type date, but `row` of hinted:day receives its JSON form" in warning
+    assert warning.startswith("  warning: row: ")  # in the summary
+    assert warning.endswith("(likewise `.cell`, `.names`)")
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from graft.plan.spilled import load, spill
+from graft.plan.spilled import is_spilled, load, spill, with_json_forms
 from graft.plan.tags import has_tags, tags_in
 from graft.storage.blobs import BlobDirectory
 from graft.storage.blobs.payloads import BlobPayloads
@@ -39,6 +39,20 @@ def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) 
     store = payload_store(directory)
     encoder = Encoder(store)
     return msgspec.Raw(spill(msgspec.json.encode(encoder.list_items(encoder.exact(value), mapped)), store.write))
+
+
+def earlier_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
+    """Return params as an earlier release would have submitted them. Their values are added to `directory`."""
+    from graft.values.params import without_identities
+
+    earlier = dict(params)
+    spilled = {name: value for name, value in params.items() if is_spilled(value)}
+    forms = with_json_forms(spilled)
+    for name, stored in load_params(spilled, directory).items():
+        form = b"" if is_spilled(forms[name]) else msgspec.json.encode(forms[name])
+        data = msgspec.json.encode(without_identities(stored))
+        earlier[name] = msgspec.Raw(spill(data, payload_store(directory).write, form))
+    return earlier
 
 
 def load_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:

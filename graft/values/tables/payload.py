@@ -55,7 +55,7 @@ class Payload(io.RawIOBase):
 class InertDecoder(Decoder):
     """A decoder that imports no class and loads no pickle. Instances of users' classes get their JSON form."""
 
-    def find_class(self, reference: str, base: type = object) -> Any:
+    def find_class(self, reference: str, base: type = object, description: str = "") -> Any:
         raise LookupError(f"`{reference}` is not imported for a preview")
 
     def _restore(self, body: Body) -> Any:

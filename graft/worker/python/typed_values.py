@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
+MAX_PATHS: Final = 5  # in a warning
 
 
 async def encode_typed(
@@ -82,6 +83,7 @@ def _with_hints(
     losses = list(losses)
     hinter = Hinter({type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))})
     stored = hinter.add(form, value)
+    warnings = []
     for receiver, loss in losses:
         failure = hinter.failures.get(id(loss.value))
         if not receiver or not (loss.is_untyped or failure):
@@ -94,18 +96,24 @@ def _with_hints(
             advice = "convert it before returning it"
             if is_zoned(loss.value):
                 raise StepFailure("output_schema", f"{subject}{loss.path} {failure.message}")
-        warn_once(attempt, f"{subject}{loss.path} {problem}; {advice}")
+        warnings.append((loss.path, f"{subject}{loss.path} {problem}; {advice}"))
+    if warnings:
+        first, text = warnings[0]
+        others = list(dict.fromkeys(f"`{path}`" for path, _ in warnings if path and path != first))
+        more = ", …" * (len(others) > MAX_PATHS)
+        warn_once(attempt, f"{text} (likewise {', '.join(others[:MAX_PATHS])}{more})" if others else text)
     return stored
 
 
-def warn_once(attempt: RunningAttempt, text: str) -> None:
-    """Write a warning to the step's log, unless this process has written one for the same node of the run."""
-    if next(_first_warning(attempt.assignment.run_id, attempt.assignment.node.name), False):
-        attempt.log.note(f"warning: {text}")
+def warn_once(attempt: RunningAttempt, text: str, subject: str = "") -> None:
+    """Report a warning, unless this process has reported one on `subject`, or else the step's node, in this run."""
+    subject = subject or attempt.assignment.node.name
+    if next(_first_warning(attempt.assignment.run_id, subject), False):
+        attempt.warn(text)
 
 
 @lru_cache(maxsize=1024)
-def _first_warning(run_id: str, node: str) -> Iterator[bool]:
+def _first_warning(run_id: str, subject: str) -> Iterator[bool]:
     return iter([True])
 
 
@@ -168,21 +176,29 @@ def encode_argument(
     encoder = make_encoder(attempt, pickle=pickle)
     encoder.history_version = history_version
     encoder.substitute = substitute or encoder.substitute
-    return exact_value(value, lambda: encoder)
+    stored = exact_value(value, lambda: encoder)
+    _report_warnings(attempt, encoder)
+    return stored
+
+
+def _report_warnings(attempt: RunningAttempt, encoder: Encoder) -> None:
+    for text in encoder.warnings:
+        warn_once(attempt, text, subject=text)
 
 
 async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> Any:
     """Return a result for an async flow, or of one, as a `StoredValue` or as JSON. Raises StepFailure."""
     if type(value) is not float and is_json(value):
         return value
+    encoder = make_encoder(attempt, pickle=pickle)
     try:
-        return StoredValue(
-            await _in_thread(attempt, partial(exact_value, value, partial(make_encoder, attempt, pickle=pickle)))
-        )
+        stored = await _in_thread(attempt, partial(exact_value, value, lambda: encoder))
     except CodecError as error:
         raise StepFailure("output_schema", f"the result{error.path} {error.message}", error.hint or "") from None
     except StorageError as error:
         raise storage_failure(attempt.assignment.node, error) from None
+    _report_warnings(attempt, encoder)
+    return StoredValue(stored)
 
 
 def _import(resources: WorkerResources, base: Path, name: str) -> Any:
