@@ -200,10 +200,18 @@ class AssessmentQuery(Inspection[RunAssessment]):
 
 @frozen
 class RetryEffect:
-    """The paths of the steps that a retry discards, and of those whose scope it reopens. The others are kept."""
+    """The paths of the steps that a retry discards, and of those whose scope it reopens. The others are kept.
+
+    Attributes:
+        kept_later: The kept calls of async flows that followed the failure. They count only if they are made again
+            with equal arguments.
+        refusal: The reason why the retry is refused unless it is forced, or "".
+    """
 
     rerun: tuple[str, ...]
     reopened: tuple[str, ...]
+    kept_later: tuple[str, ...] = ()
+    refusal: str = ""
 
 
 @frozen

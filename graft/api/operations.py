@@ -1,11 +1,12 @@
 """Request records for the operations that change a run. Pass them to `Service.submit`.
 
-The lower-case class names and the field names are those of `ActRequest` in `graft.proto`, so they cannot be renamed.
+The snake-case class names and the field names are those of `ActRequest` in `graft.proto`, so they cannot be renamed.
 No record identifies the caller: the service takes that from the transport.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, get_args
 
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 DRY_RUN: Final = "dry-run"
 """The `data` of an upgrade that is only checked. It is always rejected, so that no layer takes it for a change."""
 DRY_RUN_PASSED: Final = "this was a dry run: the upgrade passed its checks"  # the message of that `RunConflict`
+PAST_CLEANUP: Final = (  # the hint for a retry that `RetryEffect.refusal` prevents
+    "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"
+)
 SAME_PLAN: Final = "already uses this plan"  # ends the message for an upgrade that would change nothing
 
 
@@ -34,6 +38,7 @@ class Retry:
     run_id: str
     path: str | None = None
     reason: str = ""
+    force: bool = False
 
 
 @frozen
@@ -47,6 +52,7 @@ class Upgrade:
     reason: str = ""
     data: list[str] | str | None = None  # the paths of nodes to run again, or `DRY_RUN`
     path: str | None = None  # a step of a finished run to rerun from, as in `Retry`
+    force: bool = False  # likewise
 
 
 @frozen
@@ -126,10 +132,23 @@ class Unpause:
     reason: str = ""
 
 
-Operation = Resume | Retry | Upgrade | Resolve | Approve | Reject | Signal | Request | Cancel | Pause | Unpause
-OPERATIONS: Final[dict[str, type[Operation]]] = {record.__name__.lower(): record for record in get_args(Operation)}
+@frozen
+class ChooseKeys:
+    """A request to choose the idempotency keys of a restored run. See `Client.choose_keys`."""
+
+    run_id: str
+    keys: str
+    reason: str = ""
+    force: bool = False
+
+
+Operation = (
+    Resume | Retry | Upgrade | Resolve | Approve | Reject | Signal | Request | Cancel | Pause | Unpause | ChooseKeys
+)
+_NAMES: Final = {record: re.sub(r"\B(?=[A-Z])", "_", record.__name__).lower() for record in get_args(Operation)}
+OPERATIONS: Final[dict[str, type[Operation]]] = {name: record for record, name in _NAMES.items()}
 
 
 def operation_name(operation: Operation) -> str:
     """Return the operation's key in `OPERATIONS`."""
-    return type(operation).__name__.lower()
+    return _NAMES[type(operation)]

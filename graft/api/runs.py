@@ -82,7 +82,7 @@ class CallView:
         nurseries: The enclosing nurseries and task groups, outermost first, as `file:number#occurrence`.
         after: The paths of the calls that its branch last waited for.
         arguments: An abbreviation of its arguments.
-        is_cleanup: True if the flow made it after the failure or the cancellation that ended the flow.
+        is_cleanup: True if the flow made it while unwinding from the failure or the cancellation that ended the flow.
     """
 
     template: int

@@ -125,24 +125,35 @@ async def preview_upgrade(
     return [*describe_upgrade(view, compiled.plan, keep, stale.reasons), *warnings]
 
 
-async def check_upgrade(engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...]) -> None:
+async def check_upgrade(
+    engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...], *, path: str | None, force: bool
+) -> None:
     """Raise the error that the checks of an upgrade would, without changing the run."""
     try:
-        await engine.submit(Upgrade(run_id, plan, base, keep, "", DRY_RUN))
+        await engine.submit(Upgrade(run_id, plan, base, keep, "", DRY_RUN, path, force))
     except RunConflict as error:
         if error.message != DRY_RUN_PASSED:
             raise
 
 
 async def upgrade_run(
-    engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...], stale: StaleSteps, reason: str
+    engine: Service,
+    run_id: str,
+    plan: Plan,
+    base: str,
+    keep: tuple[str, ...],
+    stale: StaleSteps,
+    reason: str,
+    *,
+    path: str | None = None,
+    force: bool = False,
 ) -> Sequence[FileChange]:
     """Move a run to `plan`. Return the file changes that were ignored: release 0.1 compares only the plans."""
     try:
-        await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons)))
+        await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons), path, force))
     except UsageError as error:
         if not (stale.rerun and error.message.startswith("this member cannot do")):
             raise
-        await engine.submit(Upgrade(run_id, plan, base, keep, reason))  # noqa: ASYNC120
+        await engine.submit(Upgrade(run_id, plan, base, keep, reason, None, path, force))  # noqa: ASYNC120
         return stale.rerun
     return ()

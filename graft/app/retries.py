@@ -170,12 +170,14 @@ async def _param_warnings(reader: RunReader, run: RunView, target: Target, own: 
     return [f"Version {target.number} changes {' and '.join(changes)}, {advice}."] if changes else []
 
 
-async def submit_retry(service: Service, run_id: str, path: str | None, reason: str, target: Target | None) -> None:
+async def submit_retry(
+    service: Service, run_id: str, path: str | None, reason: str, target: Target | None, *, force: bool = False
+) -> None:
     """Retry a run from `path`, on `target` or else on its own version. An interrupted run is resumed."""
     summary = await service.summary(run_id)
     if target is not None:
         upgrade = Upgrade(run_id, target.content.plan, target.content.base, (), reason, list(target.stale.reasons))
-        await service.submit(evolve(upgrade, path=path) if summary.status in FINAL else upgrade)
+        await service.submit(evolve(upgrade, path=path, force=force) if summary.status in FINAL else upgrade)
         if summary.status in FINAL:
             return
         summary = await service.summary(run_id)
@@ -187,7 +189,7 @@ async def submit_retry(service: Service, run_id: str, path: str | None, reason: 
         parked = parked_steps(await service.get(run_id, around=path or "", summarize=True))
         if not any(path in (None, step.path) for step in parked):
             return
-    await service.submit(Retry(run_id, path, reason))
+    await service.submit(Retry(run_id, path, reason, force))
 
 
 @frozen

@@ -8,16 +8,19 @@ starts without one, so it inherits that of its creator: cleanup may use `gather`
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from graft.async_flows.exceptions import position_of
 from graft.plan.calls import RAISED_BY_FLOW
 
-if TYPE_CHECKING:
-    from graft.async_flows.loop import Task
+
+class Branch(Protocol):
+    """A task of the flow's loop. `unwinds` is what it has inherited."""
+
+    unwinds: int
 
 
-def unwinding_position(task: Task | None) -> int:
+def unwinding_position(task: Branch | None) -> int:
     """Return `Call.unwinds` for a call that the running code of `task` makes now."""
     inherited = 0 if task is None else task.unwinds
     error = sys.exception()

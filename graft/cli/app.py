@@ -19,6 +19,7 @@ SHARED_MODULES = {
     "request": "approve",
     "stream": "state",
     "unpause": "pause",
+    "choose-keys": "pause",
     "cancel": "pause",
     "retry": "resume",
     "resolve": "resume",

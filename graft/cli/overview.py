@@ -34,6 +34,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "cancel": "Cancel a run.",
         "pause": "Stop starting new steps in a run.",
         "unpause": "Continue a paused run.",
+        "choose-keys": "Choose the idempotency keys of restored async runs.",
         "deploy": "Deploy a flow, so that it can be started by name.",
         "flows": "List, roll back or remove deployed flows.",
     },

@@ -635,16 +635,32 @@ class Client:
         """
         await self.submit(operations.Unpause(run_id, reason))
 
-    async def retry(self, run_id: str, path: str | None = None, reason: str = "") -> None:
+    async def choose_keys(self, run_id: str, keys: str, reason: str = "", *, force: bool = False) -> None:
+        """Choose the idempotency keys with which an async flow acts on messages after a restore or forced failover.
+
+        A run that has paused for this choice continues.
+
+        Args:
+            keys: `old` if the lost messages are being repeated in their order, or else `new`.
+            force: Replace an earlier choice.
+
+        Raises:
+            RunConflict: If the run has no keys to choose, or other keys were chosen.
+        """
+        await self.submit(operations.ChooseKeys(run_id, keys, reason, force))
+
+    async def retry(self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False) -> None:
         """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget.
 
         Args:
             path: The step to retry from. By default, the steps that did not succeed run again.
+            force: Retry an async flow without `path` although its cleanup may have reversed a step that is kept.
 
         Raises:
-            RunConflict: If there is nothing to retry, or the flow directory no longer exists.
+            RunConflict: If there is nothing to retry, the retry needs `path` or `force`, or the flow directory no
+                longer exists.
         """
-        await self.submit(operations.Retry(run_id, path, reason))
+        await self.submit(operations.Retry(run_id, path, reason, force))
 
     async def upgrade(
         self,
@@ -656,6 +672,7 @@ class Client:
         *,
         data: Sequence[str] = (),
         path: str | None = None,
+        force: bool = False,
     ) -> None:
         """Migrate a run to a new version of its flow. Unchanged nodes keep their results.
 
@@ -665,13 +682,14 @@ class Client:
             keep: Paths of changed nodes that keep their results anyway.
             data: Paths of unchanged nodes that run again anyway.
             path: A step of a finished run to rerun from, as in `retry`. It needs cluster version 12.
+            force: As in `retry`.
 
         Raises:
             InvalidParams: If the run's params do not match the new version.
             RunConflict: If nothing has changed, or the run cannot be migrated.
             UsageError: If `keep` names an unknown node.
         """
-        await self.submit(operations.Upgrade(run_id, plan, base, keep, reason, list(data or ()), path))
+        await self.submit(operations.Upgrade(run_id, plan, base, keep, reason, list(data or ()), path, force))
 
     async def resolve(self, run_id: str, path: str, answer: str, result: str = "", reason: str = "") -> None:
         """Record whether an uncertain or parked step took effect.

@@ -46,7 +46,7 @@ from graft.worker.hosts.caller import CallerEnvironment
 SWEEP_SECONDS: Final = 1.0
 START_SECONDS: Final = 60.0  # how long a binding waits for its run to appear
 REOPENING: Final = frozenset({"retry", "upgrade"})
-CONTINUING: Final = REOPENING | {"resume", "unpause", "cancel"}
+CONTINUING: Final = REOPENING | {"resume", "unpause", "choose_keys", "cancel"}
 """Operations by which a remote client moves an interrupted run to the server's environment."""
 
 

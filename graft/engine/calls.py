@@ -232,27 +232,36 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     """Create the step of a call.
 
     If a retry has removed an equal call, this one takes its place, and with it the idempotency key and any evidence of
-    an effect. A call with other arguments must not reuse that key.
+    an effect. A call with other arguments must not reuse that key. If the retry has kept the step of the equal call,
+    this one finishes at once.
     """
     journal, call = s.journal_of(scope), new.call
     if s.meta.rules < 10:
         # An older member drops these fields, and all members must retry alike.
         call = replace(call, unwinds=None, python=0)
     namesakes = removed.get(call.name, [])
-    ordinal = next((ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest), journal.end)
+    equals = (ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest)
+    ordinal = next((i for i in equals if not (new.cancelled_at and journal.is_kept(i))), journal.end)
+    is_kept = journal.is_kept(ordinal)
     if ordinal == journal.end:
+        key_suffix = s.run_of(scope).key_suffix
         name = journal.unique_name(call.name, s.graph_of(scope).ordinals, history_of(scope).restarts)
         if bytes(new.arguments) != b"{}":
             s.write("values", value_key(scope.run, scope.no, ordinal, ARGUMENTS), bytes(new.arguments))
     else:
         namesakes.remove(ordinal)
         name, previous = journal.calls[ordinal].name, s.steps.get((scope.run, scope.no, ordinal))
-        if previous is not None and previous.child != NONE:  # the records in that scope depend on their plan
+        key_suffix = journal.calls[ordinal].key_suffix
+        if is_kept or (previous is not None and previous.child != NONE):  # those records depend on their plan
             call = replace(call, template=journal.calls[ordinal].call.template)
         namesakes = []
-    s.replace_call(scope, ordinal, named := NamedCall(name, call))
-    s.write("values", value_key(scope.run, scope.no, ordinal, CALL), encode_row(named))
+    _store_call(s, scope, ordinal, NamedCall(name, call, key_suffix=key_suffix))
     append(s, scope, Entry("call", ordinal))
+    if is_kept:
+        step = s.steps[scope.run, scope.no, ordinal]
+        s.edit(step)  # The next drain evicts it.
+        call_finished(s, scope, step)
+        return
     step = steps.create(s, scope, ordinal)
     if new.cancelled_at:
         _cancel_calls(s, scope, [(ordinal, new.cancelled_at)])
@@ -277,6 +286,17 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
         steps.become_ready(s, step)
 
 
+def _store_call(s: State, scope: Scope, ordinal: int, named: NamedCall) -> None:
+    s.replace_call(scope, ordinal, named)
+    s.write("values", value_key(scope.run, scope.no, ordinal, CALL), encode_row(named))
+
+
+def set_kept(s: State, scope: Scope, ordinal: int, *, is_kept: bool) -> None:
+    """Record whether a retry keeps the step of a call that it removes. Other steps are ignored."""
+    if scope.history is not None and s.journal_of(scope).is_kept(ordinal) != is_kept:
+        _store_call(s, scope, ordinal, replace(s.journal_of(scope).calls[ordinal], is_kept=is_kept))
+
+
 def _is_too_late(s: State, step: Step) -> bool:
     """Return whether a call has no time left to start in. A wait still starts, since its answer may be buffered."""
     node = s.node_of(step)
@@ -292,7 +312,7 @@ def _signal_of(s: State, step: Step) -> str:
 
 def _had_effect(s: State, scope: Scope, ordinal: int) -> bool:
     step = s.steps.get((scope.run, scope.no, ordinal))
-    return step is not None and step.may_have_effect
+    return step is not None and (step.may_have_effect or s.journal_of(scope).is_kept(ordinal))
 
 
 def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) -> None:

@@ -50,6 +50,7 @@ Runs count their tolerated failures. A trigger forgets the firings with the most
 10: A new history of an async flow has version 1.
 A step whose timeout is zero expires at once. A wait that expires takes a signal that was held back for it. A wait that
 is not in the run's plan has its signal checked by a decision.
+A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
 """
 
 FAIR_RULES: Final = 3
@@ -536,6 +537,20 @@ class ResumeFirings(Command):
 
     tag = 76
     since_version = 11
+
+
+class ChooseKeys(Command):
+    """Choose `old` or `new` idempotency keys for a suspect run's next messages, and end the pause that waits for that.
+
+    Without `may_change`, an earlier choice stands. `note` records the user and their note. Idempotent.
+    """
+
+    tag = 77
+    since_version = 13
+    run: int
+    keys: str
+    may_change: bool = False
+    note: str = ""
 
 
 # Deployments. Each command names the `Deployment.revision` that its proposer saw, so a delayed duplicate cannot undo a

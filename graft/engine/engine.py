@@ -37,6 +37,7 @@ from graft.engine.commands import (
     AppendChunks,
     AttemptSettled,
     CancelRun,
+    ChooseKeys,
     ClaimBlobs,
     ClearRun,
     Command,
@@ -88,7 +89,7 @@ from graft.engine.commands import (
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
-from graft.engine.operations import answers, interaction, pause, removal, reopen, upgrade
+from graft.engine.operations import answers, interaction, key_choice, pause, pause_start, removal, reopen, upgrade
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
 from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
@@ -179,7 +180,7 @@ class Engine:
         run = s.runs.get(run_no)
         if run is not None and run.status not in FINAL:
             s.begin()
-            pause.pause(s, run, INTERNAL, f"entry {s.index}: {reason}"[:500])
+            pause_start.pause(s, run, INTERNAL, f"entry {s.index}: {reason}"[:500])
             s.commit()
 
     # Command handlers, which return a rejection reason or None
@@ -227,6 +228,8 @@ class Engine:
         for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         admission.start(s, run, command, overlap)
+        if s.meta.rules >= 10:
+            key_choice.require(s, run)
         if (first := command.first_signal) is not None:
             answers.accept(s, run, AnswerWait(run.no, first.id, NONE, NONE, first.signal, first.value, 0, first.note))
         if command.decided:
@@ -336,7 +339,7 @@ class Engine:
             return "the run has ended"
         if run.paused:
             return "the run is paused already"
-        pause.pause(self.state, run, command.reason, command.reason, command.since, command.note)
+        pause_start.pause(self.state, run, command.reason, command.reason, command.since, command.note)
         return None
 
     def _unpause_run(self, command: UnpauseRun) -> str | None:
@@ -690,6 +693,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SetClockOffset: _single_section(Engine._set_clock_offset),
     ForceFailover: lambda engine, command: failover.force(engine.state, command),
     ClearRun: _on_state(failover.clear_run),
+    ChooseKeys: _on_state(failover.choose_keys),
     ResumeFirings: _on_state(failover.resume_firings),
     DeployFlow: _single_section(Engine._deploy),
     ActivateVersion: _on_state(deployments.activate),

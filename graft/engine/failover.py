@@ -14,6 +14,7 @@ from typing import Final
 
 from graft.engine import members, steps, suspects, uncertainty
 from graft.engine.commands import (
+    ChooseKeys,
     ClearRun,
     ForceFailover,
     MemberDown,
@@ -21,14 +22,22 @@ from graft.engine.commands import (
     ResolveStep,
     ResumeFirings,
 )
-from graft.engine.operations import answers
+from graft.engine.operations import answers, key_choice, pause
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.records import Step
+from graft.engine.records import NONE, Run, Step
 from graft.engine.registries import schedules
 from graft.engine.state import Section, State
+from graft.plan.calls import NEEDS_KEYS, NEW_KEYS, OLD_KEYS
 from graft.statuses import FINAL
 
 NOT_SUSPECT: Final = "the run is not affected by a forced failover"
+NO_CHOICE: Final = "it has no idempotency keys to choose"
+CHOSEN: Final = "other idempotency keys were chosen for it, and only a forced choice replaces them"
+KEYS_IN_USE: Final = "it already uses its new idempotency keys"
+KEYS_FIXED: Final = (
+    "a message waits for a sub-flow that is not async, whose idempotency keys cannot change; choose the old ones if it "
+    "repeats a lost message, or else cancel the run"
+)
 
 
 def force(s: State, command: ForceFailover) -> list[Section]:
@@ -63,6 +72,8 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     pause_suspect_saga(s, s.runs[run])
     if command.is_restore or s.meta.rules >= 9:
         answers.suspend_timeouts(s, run)
+    if command.is_restore or s.meta.rules >= 10:
+        key_choice.require(s, s.runs[run])
 
 
 def _suspect_step(s: State, step: Step) -> None:
@@ -89,6 +100,40 @@ def clear_run(s: State, command: ClearRun) -> str | None:
         if step.status == "uncertain" and step.error == suspects.MAY_HAVE_RUN and not s.is_open(step):
             uncertainty.resolve(s, ResolveStep(*steps.key_of(step), had_effect=False, note=command.note))
     return None
+
+
+def choose_keys(s: State, command: ChooseKeys) -> str | None:
+    """Record which idempotency keys a run uses for its next messages (`graft.engine.operations.key_choice`)."""
+    run = s.runs.get(command.run)
+    if run is None or run.status in FINAL:
+        return "the run has ended"
+    choice = run.key_choice
+    if choice is None:
+        return NO_CHOICE
+    if choice.keys == command.keys or (choice.keys, command.keys) == (key_choice.RENEWED, NEW_KEYS):
+        return None
+    if choice.keys and not command.may_change:
+        return CHOSEN
+    if choice.keys == key_choice.RENEWED:
+        return KEYS_IN_USE
+    if command.keys == NEW_KEYS and _has_message_for_dag(s, run):
+        return KEYS_FIXED
+    # The messages that were accepted under the old keys keep them.
+    earlier = key_choice.messages_of(s, run) if choice.keys == OLD_KEYS else choice.earlier
+    key_choice.record(s, run, command.keys, earlier)
+    s.record_event(run.no, 0, NONE, "answered", f"{command.keys} idempotency keys, {command.note}", run.generation)
+    if run.pause_note == NEEDS_KEYS:
+        pause.unpause(s, run, command.note)
+    answers.offer_soon(s, run)
+    return None
+
+
+def _has_message_for_dag(s: State, run: Run) -> bool:
+    for answer in run.buffered_answers:
+        key = s.listeners.peek(run.no, answer.to)
+        if key is not None and s.scope_of(s.steps[key]).history is None:
+            return True
+    return False
 
 
 def paused_names(s: State) -> tuple[list[str], list[str]]:

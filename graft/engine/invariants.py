@@ -12,8 +12,8 @@ from typing import Final
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import JOB, Requirements
 from graft.engine.items import ends_batch
-from graft.engine.operations import answers
-from graft.engine.records import NONE, UNDO, Scope, Step
+from graft.engine.operations import answers, key_choice
+from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.placement import choose, pick
@@ -282,6 +282,19 @@ def no_run_is_stuck(s: State) -> None:
         assert can_progress or run.pause_note == MAY_BE_UNDONE, f"{run} is stuck"
 
 
+def _is_held_back(s: State, run: int, answer: BufferedAnswer) -> bool:
+    """Return whether a buffered signal may stay undelivered although a step waits for it."""
+    first = s.listeners.peek(run, answer.to)
+    if first is None:
+        return False
+    step = s.steps[first]
+    if answers.is_held(s, step):
+        return True
+    if key_choice.needs_choice(s, step, answer):
+        return bool(s.runs[run].paused)
+    return key_choice.is_withheld(s, step, answer)
+
+
 def answers_are_delivered(s: State) -> None:
     """Check that no step waits for a buffered answer, and that signal waiters are indexed in order."""
     waiting: dict[tuple[int, str], list[tuple[int, StepKey]]] = {}
@@ -289,10 +302,8 @@ def answers_are_delivered(s: State) -> None:
         if step.awaits_answer:
             signal = step.reason.removeprefix(SIGNAL)
             to = signal if signal != step.reason else f"{step.scope}/{step.ordinal}"
-            is_buffered = any(answer.to == to for answer in s.runs[step.run].buffered_answers)
-            first = s.listeners.peek(step.run, to) if is_buffered else None
-            is_held = first is not None and answers.is_held(s, s.steps[first])
-            assert is_held or not is_buffered, f"{step} waits for a buffered answer"
+            buffered = next((answer for answer in s.runs[step.run].buffered_answers if answer.to == to), None)
+            assert buffered is None or _is_held_back(s, step.run, buffered), f"{step} waits for a buffered answer"
             if to == signal:
                 waiting.setdefault((step.run, to), []).append((step.position, key))
     for line, expected in waiting.items():
@@ -355,6 +366,18 @@ def journals_match_histories(s: State) -> None:
             assert (len(journal.entries), journal.end) == (history.length, history.end), f"the journal of {scope}"
             is_suspended = any(step.is_suspended for step in s.live_children(scope))
             assert not is_suspended or history.seen == journal.events, f"the function of {scope} has missed an event"
+            if scope.status == "running":
+                _check_kept_calls(s, scope)
+
+
+def _check_kept_calls(s: State, scope: Scope) -> None:
+    """Check that a call which a retry has kept is out of the journal, and that its result is at hand."""
+    journal = s.journal_of(scope)
+    for ordinal in filter(journal.is_kept, journal.calls):
+        step = s.steps.get((scope.run, scope.no, ordinal))
+        assert step is not None, f"{scope} has lost its kept call {ordinal}"
+        assert (step.status, step.earlier) == ("succeeded", False), f"{step} is kept without a result"
+        assert ordinal not in journal.order(), f"{step} is kept, and was called again"
 
 
 INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (

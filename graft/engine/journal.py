@@ -45,10 +45,18 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class NamedCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A call with the last part of its step's path, such as `fetch-2`."""
+    """A call with what the engine has decided about it.
+
+    Attributes:
+        name: The last part of its step's path, such as `fetch-2`.
+        is_kept: A retry has removed the call but kept its step (`graft.engine.operations.rewind`).
+        key_suffix: Appended to the idempotency keys of its step (`graft.engine.operations.key_choice`).
+    """
 
     name: str
     call: Call
+    is_kept: bool = False
+    key_suffix: str = ""
 
 
 _shared: Final = lru_cache(maxsize=4096)(str)  # interns a text
@@ -167,7 +175,8 @@ class Journal:
     def add_call(self, ordinal: int, named: NamedCall) -> None:
         """Add a call whose template is in `templates`, or replace a removed one."""
         call = named.call  # its texts are the same in many calls and runs
-        named = NamedCall(_shared(named.name), replace(call, name=_shared(call.name), line=_shared(call.line)))
+        call = replace(call, name=_shared(call.name), line=_shared(call.line))
+        named = replace(named, name=_shared(named.name), call=call)
         if ordinal not in self.calls:
             self.latest[named.call.name] = ordinal
         self.calls[ordinal], self.ordinals[named.name] = named, ordinal
@@ -192,6 +201,9 @@ class Journal:
     def template(self, ordinal: int) -> PlanGraph:
         digest = self.calls[ordinal].call.template
         return self.templates[digest] if digest else TIMER
+
+    def is_kept(self, ordinal: int) -> bool:
+        return ordinal in self.calls and self.calls[ordinal].is_kept
 
     def order(self) -> list[int]:
         """Return the ordinals of the calls in `entries`."""

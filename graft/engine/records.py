@@ -229,6 +229,14 @@ class BufferedAnswer:
     why: str  # user and note
 
 
+class KeyChoice(NamedTuple):
+    """The idempotency keys with which a run acts on further messages (`graft.engine.operations.key_choice`)."""
+
+    failovers: int  # the `Meta.failovers` that made the choice necessary
+    keys: str  # "" until they are chosen; then old, or new and later renewed
+    earlier: tuple[int, ...]  # the numbers of the messages that precede the choice
+
+
 class Run(Record):
     """One execution of a plan. Invariant: `status` is final exactly when the root scope has ended."""
 
@@ -279,6 +287,8 @@ class Run(Record):
     streamed: int = 0  # the offset of the last item of its stream
     has_requests: bool = False
     tolerated: int = 0  # its steps with `is_tolerated`
+    key_choice: KeyChoice | None = None
+    key_suffix: str = ""  # for the idempotency keys of its next calls
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""

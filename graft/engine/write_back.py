@@ -95,7 +95,7 @@ def _all_edges_resolved(s: State, scope: Scope, step: Step) -> bool:
     if scope.node != NONE or step.ordinal == UNDO:
         return True
     if scope.history is not None:
-        return scope.is_call(step.ordinal)
+        return scope.is_call(step.ordinal) and not s.journal_of(scope).is_kept(step.ordinal)
     graph, i = s.graph_of(scope), step.ordinal
     if (anchors := s.plan_in(scope).anchors) and graph.nodes[i].name in anchors:
         return False

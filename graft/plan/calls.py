@@ -54,6 +54,11 @@ MAX_CHUNK_BYTES: Final = 64 << 10
 MAX_ATTEMPT_CHUNK_BYTES: Final = 16 << 20
 MAX_SENT_DEPTH: Final = 100  # the nesting of a published field, a reply or a chunk
 
+OLD_KEYS: Final = "old"
+NEW_KEYS: Final = "new"
+KEY_CHOICES: Final = (OLD_KEYS, NEW_KEYS)  # see `graft.engine.operations.key_choice`
+NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"  # the note of a manual pause
+
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 
@@ -96,6 +101,14 @@ def sending_command(run_id: str, signal: str) -> str:
     """Return the command that sends what a wait is for: a signal or a request."""
     verb = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
     return f"graft {verb} {run_id} {signal.removeprefix(REQUEST_PREFIX)}"
+
+
+def choose_keys_hint(run_id: str) -> str:
+    """Return the advice for a run that has paused after a restore, before acting on a message."""
+    return (
+        f"`graft choose-keys old {run_id}` if the lost messages are being repeated, in their order; "
+        f"`graft choose-keys new {run_id}` if they are not"
+    )
 
 
 def published_size(fields: Mapping[str, bytes | msgspec.Raw]) -> int:

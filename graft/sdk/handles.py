@@ -87,9 +87,9 @@ class AsyncRun:
         """Request cancellation. See `Run.cancel`."""
         await self._call("submit", operations.Cancel(self.id, reason=reason))
 
-    async def retry(self, step: str | None = None) -> None:
+    async def retry(self, step: str | None = None, *, force: bool = False) -> None:
         """Run failed steps again. See `Run.retry`."""
-        await self._call("retry", self.id, step, self._flow and self._flow.program)
+        await self._call("retry", self.id, step, self._flow and self._flow.program, force)
 
     async def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval. See `Run.approve`."""
@@ -216,9 +216,16 @@ class Run:
         """Request cancellation. Undo and `finally` steps still run. Raises RunConflict if the run has finished."""
         complete(self._run.cancel(reason))
 
-    def retry(self, step: str | None = None) -> None:
-        """Run `step` again, or by default the steps that did not succeed. Raises RunConflict if there are none."""
-        complete(self._run.retry(step))
+    def retry(self, step: str | None = None, *, force: bool = False) -> None:
+        """Run `step` again, or by default the steps that did not succeed.
+
+        Args:
+            force: Retry an async flow without `step` although its cleanup may have reversed a step that is kept.
+
+        Raises:
+            RunConflict: If there is nothing to retry, or the retry needs `step` or `force`.
+        """
+        complete(self._run.retry(step, force=force))
 
     def approve(self, step: str | None = None, data: Any = None, *, reason: str = "") -> None:
         """Grant an approval.

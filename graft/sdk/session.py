@@ -37,7 +37,7 @@ from graft.app.working_directory import directory_warnings
 from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
-from graft.plan.calls import is_async
+from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
 from graft.plan.spilled import is_spilled
@@ -45,7 +45,7 @@ from graft.plan.validators import has_validators, validated_params, without_vali
 from graft.sdk.exceptions import RunBlocked, failure_of
 from graft.sdk.messages import Outputs, Program, ReplyKind
 from graft.service.queries.history import FILES
-from graft.statuses import APPROVAL, FINAL
+from graft.statuses import APPROVAL, BAD, FINAL
 from graft_dsl import Compiled
 
 T = TypeVar("T")
@@ -287,15 +287,17 @@ class Session:
             return False
         return True
 
-    async def retry(self, reply: Reply, run_id: str, step: str | None, program: Program | None) -> None:
+    async def retry(
+        self, reply: Reply, run_id: str, step: str | None, program: Program | None, force: bool = False
+    ) -> None:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
         has_async = any(map(is_async, view.plan.blocks))
         if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
-            await self._retry_async(reply, view, path, program)
+            await self._retry_async(reply, view, path, program, force)
         elif program is None or not _changed_tasks(view, program):
-            await self.submit(reply, Retry(run_id, path))
+            await self.submit(reply, Retry(run_id, path, force=force))
         else:
             steps = [(_ITEM.sub("", step.path), step.status) for step in walk_steps(view.steps)]
             rerun = [_ITEM.sub("", path)] if path else []
@@ -304,24 +306,28 @@ class Session:
             keep = sorted(nodes & {node for node, _ in steps} - unfinished - set(rerun))
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
             base = str(await self._prepare_base(reply, program))
-            await self.submit(reply, Upgrade(run_id, program.plan, base, keep, data=rerun))
+            await self.submit(
+                reply, Upgrade(run_id, program.plan, base, keep, data=rerun, force=has_async and (force or bool(path)))
+            )
         self._track(run_id)
 
-    async def _retry_async(self, reply: Reply, view: RunView, path: str | None, program: Program | None) -> None:
-        """Retry with the current code of `program`, unless a step is to run again, which an upgrade cannot do."""
+    async def _retry_async(
+        self, reply: Reply, view: RunView, path: str | None, program: Program | None, force: bool
+    ) -> None:
+        """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""
         from graft.app.changed_flows import describe_python_changes
 
-        if program is not None and not path and view.status != "succeeded":
+        if program is not None and (view.status in BAD or (not path and view.status != "succeeded")):
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))
             base = str(await self._prepare_base(reply, program))
             try:
-                return await self.submit(reply, Upgrade(view.run_id, program.plan, base))
+                return await self.submit(reply, Upgrade(view.run_id, program.plan, base, path=path, force=force))
             except RunConflict as error:
-                if not error.message.endswith(SAME_PLAN):
+                if not path and not error.message.endswith(SAME_PLAN):
                     raise
-        elif lines := await describe_python_changes(self._service, view):
+        if lines := await describe_python_changes(self._service, view):
             await reply("notice", "\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
-        return await self.submit(reply, Retry(view.run_id, path))
+        return await self.submit(reply, Retry(view.run_id, path, force=force))
 
     async def recover(self, reply: Reply, name: str) -> list[str]:
         """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""
@@ -359,7 +365,17 @@ class Session:
         return await self.reply(reply, request.run_id, request.id, seconds)
 
     async def reply(self, reply: Reply, run_id: str, id: str, seconds: float | None) -> ReplyView:
-        poll = partial(self._service.reply, run_id, id)
+        is_explained = False
+
+        async def poll(wait_seconds: float) -> ReplyView:
+            nonlocal is_explained
+            view = await self._service.reply(run_id, id, wait_seconds)
+            if view.status == "pending" and not is_explained:
+                is_explained = (await self._service.summary(run_id)).reason.endswith(NEEDS_KEYS)
+                if is_explained:
+                    await reply("notice", f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
+            return view
+
         view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds)
         if view is None:
             problem = f"run {run_id} has not replied in {seconds:g} s"

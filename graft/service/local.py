@@ -333,14 +333,16 @@ class LocalService(StateReader):
             case operations.Resume(run_id):
                 self._check_flow_directory(run_id)
                 await runs.resume(run_id, by=user)
-            case operations.Retry(run_id, path, reason):
+            case operations.Retry(run_id, path, reason, force):
                 self._check_flow_directory(run_id)
-                await runs.retry(run_id, path, reason, by=user)
-            case operations.Upgrade(run_id, plan, base, keep, reason, data, path):
+                await runs.retry(run_id, path, reason, force=force, by=user)
+            case operations.Upgrade(run_id, plan, base, keep, reason, data, path, force):
                 plan = self._confine(plan)
                 await self._accept_base(base)
                 await self._check_plan(plan, base, run_id)
-                await runs.upgrade(run_id, plan, base, keep, reason, data=data, path=path, by=user, roles=roles)
+                await runs.upgrade(
+                    run_id, plan, base, keep, reason, data=data, path=path, force=force, by=user, roles=roles
+                )
             case operations.Resolve(run_id, path, answer, result, reason):
                 await runs.resolve(run_id, path, answer, result, reason, by=user)
             case operations.Approve(run_id, path, data, reason, id):
@@ -357,6 +359,8 @@ class LocalService(StateReader):
                 await runs.pause(run_id, reason, by=user)
             case operations.Unpause(run_id, reason):
                 await runs.unpause(run_id, reason, by=user)
+            case operations.ChooseKeys(run_id, keys, reason, force):
+                await runs.choose_keys(run_id, keys, reason, force=force, by=user)
             case _:
                 assert_never(operation)
 

@@ -24,6 +24,7 @@ from graft.engine.commands import (
     AnswerWait,
     AppendAudit,
     CancelRun,
+    ChooseKeys,
     ClearRun,
     FirstSignal,
     ForgetResults,
@@ -43,6 +44,7 @@ from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
 from graft.engine.engine import request_digest
+from graft.engine.failover import NO_CHOICE
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import TOO_LATE, waiting_step
 from graft.engine.records import NONE, Run, Step, answer_key, digest
@@ -53,7 +55,7 @@ from graft.engine.steps import RESTART
 from graft.errors import RunConflict, UsageError, too_old, unknown_step
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
-from graft.plan.calls import REQUEST_PREFIX, is_async, is_function
+from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, REQUEST_PREFIX, choose_keys_hint, is_async, is_function
 from graft.plan.migration import names_of
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
@@ -380,18 +382,28 @@ class Runs(RunReader):
                 hint="wait for it to finish; if its command hangs, kill that process",
             )
 
-    async def retry(self, run_id: str, path: str | None = None, reason: str = "", *, by: str = "") -> None:
+    async def retry(
+        self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False, by: str = ""
+    ) -> None:
         """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget."""
         run, host = self._run(run_id), self._host
         key = self._key(run, path)
         if run.status in FINAL:
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
+        if path is None and not force:
+            self._check_cleanup(run)
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
         command = RetryRun(run.no, key[1], key[2], run.generation, description, **host.stamp())
         if run.status in FINAL:
             command = replace(command, undo_inputs=self._undo_inputs(run))
         rejection = (await host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, self._run(run_id).generation > run.generation)
+
+    def _check_cleanup(self, run: Run) -> None:
+        from graft.service.queries.inspection.retries import check_cleanup
+        from graft.service.queries.inspection.states import RunState
+
+        check_cleanup(RunState(self._view, self._values, run))
 
     def _undo_inputs(self, run: Run) -> bytes:
         is_supported = self._host.driver.version >= SAFE_REUSE_SINCE
@@ -407,13 +419,14 @@ class Runs(RunReader):
         *,
         data: Any = None,
         path: str | None = None,
+        force: bool = False,
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
         """Migrate a run to `plan`, and wait until the steps that must restart have stopped.
 
         Raises Denied if `plan` weakens an approval that the caller may not answer, and RunConflict if it cannot replay
-        the history of an async flow. For `data` and `path`, see `Upgrade`.
+        the history of an async flow. For `data`, `path` and `force`, see `Upgrade`.
         """
         run, is_dry_run = self._run(run_id), data == DRY_RUN
         data = None if is_dry_run else data
@@ -427,6 +440,8 @@ class Runs(RunReader):
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
             check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)
+        if path is None and not force:
+            self._check_cleanup(run)
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)
@@ -580,7 +595,20 @@ class Runs(RunReader):
         run = self._run(run_id)
         await self._unpause(run, format_attribution(by) if run.paused == MANUAL else "")
 
+    async def choose_keys(self, run_id: str, keys: str, reason: str = "", *, force: bool = False, by: str = "") -> None:
+        """Choose the idempotency keys of a restored run. With `force`, this replaces an earlier choice."""
+        if keys not in KEY_CHOICES:
+            raise UsageError(f"expected the keys {' or '.join(KEY_CHOICES)}, got {keys[:40]!r}")
+        run, host = self._run(run_id), self._host
+        if run.key_choice is None:  # This needs no log entry, nor cluster version 13.
+            self._raise_if_rejected(NO_CHOICE, run, took_effect=False)
+        command = ChooseKeys(run.no, keys, force, format_attribution(by, reason), **host.stamp())
+        rejection = (await host.submitter.request(command)).refused
+        self._raise_if_rejected(rejection, run, took_effect=False)
+
     async def _unpause(self, run: Run, description: str) -> None:
+        if run.pause_note == NEEDS_KEYS:
+            raise RunConflict(f"run {run.id} needs a choice of idempotency keys", hint=choose_keys_hint(run.id))
         description = description if description and self._supports_attribution() else ""
         command = UnpauseRun(run.no, run.paused_at, description, **self._host.stamp())
         rejection = (await self._host.submitter.request(command)).refused

@@ -29,6 +29,8 @@ HINTS: Final = (
     (r"`graft resolve '?([^/ ]+)/.+ --did`, or `--did-not`", r"`POST /runs/\1/resolve`"),
     (r"`graft retry (\S+) --from ([^`]+)`", r"`POST /runs/\1/retry` and the `path` \2"),
     (r"--from NODE", "set `path`"),
+    (r"\(--force\)", "(set `force`)"),
+    (r"`graft choose-keys (old|new) ([^` ]+)`", r"`POST /runs/\2/choose-keys` with the `keys` \1"),
     (r"--from ", "the `path` "),
     (r"`graft (retry|resume|unpause|cancel) ([^` ]+)`", r"`POST /runs/\2/\1`"),
     (r"`graft show ([^` ]+)` all steps", r"`GET /runs/\1/graph` all steps"),

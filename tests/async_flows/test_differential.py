@@ -10,6 +10,7 @@ The reference is Trio itself. It differs in one documented way: its `finally` ne
 import random
 from collections import Counter
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -18,6 +19,8 @@ import trio.testing
 
 import graft
 from graft import flow, task
+from graft.api.inspection import RetryQuery
+from graft.service.local import LocalService
 from graft.values import Decoder
 from graft.worker.kinds import async_flows
 from tests.async_flows.sites import open_site, probe, steady_clock  # noqa: F401
@@ -227,3 +230,54 @@ async def test_a_program_has_the_outcome_of_plain_python(seed, ids, tmp_path, mo
     assert view.status == "succeeded", view.error
     assert Decoder().decode(view.outputs["result"]) == expected
     assert not Counter(path for path, was_recorded in probe.calls if was_recorded)
+
+
+# Retries
+
+
+@task
+async def recovers(ctx, number, position, fails):
+    probe.calls.append(ctx.step)
+    await trio.sleep(probe.values["rng"].random() / 100)
+    return compute(number, position, fails and not (number < 0 and probe.gates["fixed"].is_set()))
+
+
+@flow
+async def collects(program):
+    """Run every statement, and raise the first error at the end. Sub-flows are inlined."""
+    api = SimpleNamespace(**vars(DURABLE) | {"step": recovers})
+    api.sub_flow = partial(inlined, api)
+    outcomes = []
+    errors = []
+    for statement in program:
+        try:
+            outcomes.append(await inlined(api, [statement]))
+        except ShopError as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+    return outcomes
+
+
+async def inlined(api, program):
+    await interpret(program, api, log := [])
+    return log
+
+
+@pytest.mark.parametrize(("seed", "ids"), [*cases(1, "a", start=1), *cases(40, "a", pytest.mark.release, start=100)])
+async def test_a_retry_repeats_no_step_that_it_has_promised_to_keep(seed, ids, tmp_path, monkeypatch, steady_clock):
+    generator = Generator(seed)
+    program = [["fail", -1], *(generator.statement(2, may_fail=False) for _ in range(3))]
+    rng = random.Random(seed)
+    monkeypatch.setattr(async_flows, "MAX_CACHED", rng.choice([0, 500]))
+    async with open_site(tmp_path, ids, monkeypatch, steady_clock) as site:
+        probe.values["rng"] = rng
+        await site.fail(collects, program=program)
+        effect = await LocalService(site.runs).inspect(RetryQuery("r"))
+        probe.calls.clear()
+        probe.open("fixed")
+        await site.runs.retry("r", force=True)
+        view = await site.result_despite_crashes(lambda: rng.randint(3, 25))
+        assert view.status == "succeeded", view.error
+        assert not set(probe.calls) & set(effect.kept_later)
+        assert await site.result() == await site.run(collects, "fresh", program=program)

@@ -14,14 +14,14 @@ from tests.support.waiting import until
 # ruff: noqa: F811, ASYNC102, ASYNC120
 
 
-async def retry(site, path=None, *, crash=True):
+async def retry(site, path=None, *, crash=True, force=False):
     """Retry the finished run with the fault fixed, and forget the calls so far."""
     await site.end()
     if crash:
         await site.crash()
     probe.calls.clear()
     probe.open("fixed")
-    await site.runs.retry("r", path)
+    await site.runs.retry("r", path, force=force)
 
 
 @flow
@@ -43,7 +43,7 @@ async def sequence():
 async def test_retry_continues_from_the_failed_call(site, eviction, crash):
     await site.fail(sequence)
     token = probe.calls[0]
-    await retry(site, crash=crash)
+    await retry(site, crash=crash, force=True)
     assert await site.result() == token
     assert probe.calls == ["ship", token, "closed"]
     assert site.statuses()["flaky"] == "succeeded"
@@ -203,7 +203,7 @@ async def test_retry_after_a_timeout_or_a_cancellation_waits_again(local, ending
     await local.reach("paid")
     if ending == "cancel":
         await local.runs.cancel("r")
-    await retry(local)
+    await retry(local, force=True)
     await local.reach("paid")
     await local.runs.signal("r", "paid", 5)
     assert await local.result() == 5

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from graft.engine.operations import key_choice
 from graft.errors import UsageError
 from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
@@ -79,6 +80,17 @@ def test_the_full_tier_replays_too(name):
 
 def test_an_injected_error_reaches_an_except_clause():
     assert "len(world.payments.charges) = 2" in finding_of("retries_a_charge", faults=["step_error"])
+
+
+def test_an_operator_chooses_the_keys_after_a_forced_failover(monkeypatch):
+    choices = []
+    record = key_choice.record
+    monkeypatch.setattr(
+        key_choice, "record", lambda s, run, keys, *more: choices.append(keys) or record(s, run, keys, *more)
+    )
+    sweep = simulate("flows.py:polls", seeds=8, faults=["forced_failover"]).play()
+    assert sweep.statuses.keys() == {"succeeded"}
+    assert "old" in choices
 
 
 def test_a_misspelled_step_fails_the_simulation():

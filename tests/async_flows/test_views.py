@@ -194,7 +194,7 @@ async def test_the_preview_of_a_retry_is_true(api, tmp_path, undo, path):
     before = await start(api, "order", card="bad", undo=undo)
     preview = await api.read("/runs/r/retry-preview", **({"path": path} if path else {}))
     (tmp_path / "fixed").touch()
-    await api.service.submit(Retry("r", path))
+    await api.service.submit(Retry("r", path, force=True))
     await api.engine.wait("r")
     after = {step.path: step for step in walk_steps((await api.service.get("r")).steps)}
     leaves = [step for step in walk_steps(before.steps) if not step.children and not step.path.endswith(".undo")]

@@ -358,6 +358,14 @@ async def test_pausing(harness):
         assert not (await harness.service.summary("r")).paused
 
 
+async def test_a_run_that_was_not_restored_has_no_keys_to_choose(harness):
+    await harness.run(APPROVAL)
+    with pytest.raises(RunConflict, match="no idempotency keys to choose"):
+        await harness.service.submit(operations.ChooseKeys("r", "new", force=True))
+    with pytest.raises(UsageError, match="expected the keys old or new"):
+        await harness.service.submit(operations.ChooseKeys("r", "any"))
+
+
 async def test_retry(harness):
     assert (await harness.run(FAILING)).status == "failed"
     (harness.base / "fixed").touch()

@@ -31,6 +31,7 @@ from graft.engine.commands import (
     AnnounceLeader,
     AppendAudit,
     AppendChunks,
+    ChooseKeys,
     ChunkBatch,
     ClaimBlobs,
     ClearRun,
@@ -49,7 +50,8 @@ from graft.engine.commands import (
 )
 from graft.engine.records import CHANGES
 from graft.member.embedded.engine import Embedded, open_embedded
-from graft.plan import Block, Plan
+from graft.plan import Block, Node, Plan
+from graft.plan.actions import PythonAction
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
@@ -337,6 +339,21 @@ async def failover(base: Path) -> None:
     harness.apply(ResumeFirings())
 
 
+async def key_choice(base: Path) -> None:
+    """Force a failover under an async flow that has a buffered signal, and choose its keys three times."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.register("a")
+    harness.start(flow(Node("flow", PythonAction("flows:main", role="flow"))))
+    harness.signal("deposit", "1")
+    harness.apply(ForceFailover())
+    harness.apply(ChooseKeys(1, "old"))
+    harness.signal("deposit", "2")
+    assert harness.apply(ChooseKeys(1, "new")).refused
+    harness.apply(ChooseKeys(1, "new", may_change=True))
+    assert len(harness.engine.state.runs[1].key_choice.earlier) == 2
+
+
 async def streams(base: Path) -> None:
     """Ignore a repeated and a stale batch of chunks, reset those of a lost attempt, and start a run with a request."""
     await trio.lowlevel.checkpoint()
@@ -356,6 +373,7 @@ async def streams(base: Path) -> None:
 
 TOGETHER: Final = {
     "failover": failover,
+    "key_choice": key_choice,
     "claims": claims,
     "streams": streams,
     "costs": costs,

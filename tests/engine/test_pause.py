@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.engine.commands import PauseRun, SetClockOffset, TimersDue
-from graft.engine.operations.pause import MAX_PAUSES
+from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.records import NONE
 from graft.plan import Block, Node, Retry
 from graft.plan.actions import FlowAction, GroupAction, SleepAction

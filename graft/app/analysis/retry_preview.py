@@ -278,14 +278,22 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
         f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in _rerun_steps(root)])}",
         *_inside_lines(scopes),
     ]
-    if root.kept:
-        lines.append(f"  keeps: {join_names([step.path for step in root.kept])}")
+    later = () if effect is None else effect.kept_later
+    if kept := [step.path for step in root.kept if step.path not in later]:
+        lines.append(f"  keeps: {join_names(kept)}")
+    if later:
+        lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
+        lines.append("    these followed the failure; to rerun them too, use --from with the step that failed")
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [name for name in once if node_at(nodes, name).check is not None]:
         lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
     if unchecked := [name for name in once if node_at(nodes, name).check is None]:
         lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
-    return lines + _handlers_warning(view, scopes) + _file_changed(view)
+    if effect is not None and effect.refusal:
+        lines.append(f"  needs --from or --force: {effect.refusal}")
+    else:
+        lines += _handlers_warning(view, scopes)
+    return lines + _file_changed(view)
 
 
 def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
@@ -418,7 +426,7 @@ async def preview_retry(
         return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
     effect = await read_retry_effect(reader, view, path)
     scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None))
-    warnings = list(_warnings(view, scopes))  # these are about what has happened, under the old plan
+    warnings = list(_warnings(view, scopes, effect))  # these are about what has happened, under the old plan
     if migration is None:
         warnings += _edit_warning(view)
     else:
@@ -449,15 +457,25 @@ def _merge(steps: tuple[StepView, ...], context: tuple[StepView, ...]) -> tuple[
     return (*extra.values(), *merged)
 
 
-def _warnings(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffect | None) -> Iterator[str]:
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [path for path in once if node_at(nodes, path).check is not None]:
         yield f"{join_names(checked)} may run only once, so a check runs first."
     if unchecked := [path for path in once if node_at(nodes, path).check is None]:
         yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
     handlers, undone = possibly_undone(view, scopes)
-    if undone:
+    if effect is not None and effect.refusal:
+        yield (
+            f"This retry is refused: {effect.refusal}. Rerun from the step that it reversed, or from the step that "
+            "failed if it reversed none."
+        )
+    elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
+    if effect is not None and effect.kept_later:
+        yield (
+            f"These steps followed the failure, and keep their results if they are called again with equal arguments: "
+            f"{join_names(effect.kept_later)}. To rerun them too, rerun from the step that failed."
+        )
     reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
     if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
         yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."

@@ -22,7 +22,7 @@ from graft.app.analysis.outline import layer_depth, run_calls
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
-from graft.plan.calls import FUNCTION_NAME, is_function
+from graft.plan.calls import FUNCTION_NAME, NEEDS_KEYS, is_function
 from graft.plan.undo_blocks import SUFFIX
 from graft.platform.wall_clock import now_ms
 from graft.statuses import (
@@ -164,6 +164,8 @@ class Board:
         board = cls(view.plan)
         board.root.status, board.root.started_at, board.root.ended_at = view.status, view.started_at, view.ended_at
         board.paused, board.idle = view.paused or "", view.idle
+        if view.reason.endswith(NEEDS_KEYS):
+            board.paused = NEEDS_KEYS  # Unlike a user's pause, it is not worth waiting for.
         board._load(view)
         return board
 
@@ -263,7 +265,7 @@ class Board:
             waiting += descendant.children.values()
 
     def _pause(self, event: EventView) -> None:
-        is_manual = event.reason.startswith("by ")
+        is_manual = event.reason.startswith("by ") and event.reason != NEEDS_KEYS
         self.paused = "" if event.what != "paused" else MANUAL if is_manual else event.reason
         is_paused = bool(self.idle) and not self.idle[-1][1]
         if event.what == "paused" and not is_paused:

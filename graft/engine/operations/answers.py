@@ -30,7 +30,7 @@ from typing import Final
 
 from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
-from graft.engine.operations import interaction
+from graft.engine.operations import interaction, key_choice
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
@@ -80,7 +80,8 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
         s.claim_id(_question_key(*key), run.generation)
     to = action.signal or _address(step.scope, step.ordinal)
     early = next((buffered for buffered in run.buffered_answers if buffered.to == to), None)
-    if early is not None and not (action.signal and s.scope_of(step).history is not None):
+    is_offered_later = bool(action.signal) and s.scope_of(step).history is not None
+    if early is not None and not is_offered_later and not key_choice.withhold(s, step, early):
         _deliver_buffered(s, step, early)
         return
     step.position = fairness.next_number(s)
@@ -180,7 +181,12 @@ def time_out(s: State, step: Step) -> None:
     """Apply `on_timeout` to an expired wait, unless a signal that came in time is being held back for it."""
     action, node = action_of(s, step), s.node_of(step)
     if s.meta.rules >= 10 and (held := _held_signal(s, step, action.signal)) is not None:
-        _deliver_buffered(s, step, held)
+        if key_choice.needs_choice(s, step, held):
+            key_choice.withhold(s, step, held)
+            s.edit(step)
+            step.wake = 0  # The timeout is suspended, since the signal came in time.
+        else:
+            _deliver_buffered(s, step, held)
     elif action.on_timeout == "value":
         s.move(step, "join", NO_ANSWER)
         step.wake = 0
@@ -267,7 +273,7 @@ def offer(s: State, run: Run) -> None:
     served, kept = set[int](), list[BufferedAnswer]()
     for answer in run.buffered_answers:
         step = None if (key := s.listeners.peek(run.no, answer.to)) is None else s.steps[key]
-        if step is None or step.scope in served or is_held(s, step):
+        if step is None or step.scope in served or is_held(s, step) or key_choice.withhold(s, step, answer):
             kept.append(answer)
             continue
         if s.scope_of(step).history is not None:
@@ -285,7 +291,7 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
     number = digest(command.id.encode())
     answer = BufferedAnswer(to, number, 0 if command.value is None else digest(payload), command.note)
     step = waiting_step(s, command)
-    if step is not None and command.signal and is_held(s, step):
+    if step is not None and command.signal and (is_held(s, step) or key_choice.withhold(s, step, answer)):
         step = None
     if step is None:
         rejection = _check_bufferable(s, run, command)
@@ -351,6 +357,7 @@ def _deliver(s: State, step: Step, answer: BufferedAnswer) -> None:
         error = errors.step_error(s, step, "rejected", f"{s.node_of(step).name} was {answer.why}")
         steps.finish(s, step, "failed", answer.why, error=error)
         return
+    key_choice.note_delivery(s, step, answer)
     if _needs_type_check(s, step):
         s.move(step, "join", answer.why)
         step.wake = 0

@@ -1,8 +1,6 @@
-"""Pausing of runs. A paused run starts no steps, and its engine-time deadlines are suspended."""
+"""Resumption of paused runs. A paused run starts no steps, and its engine-time deadlines are suspended."""
 
 from __future__ import annotations
-
-from typing import Final
 
 from graft.engine import jobs, scopes, steps, suspects
 from graft.engine.operations import answers
@@ -10,24 +8,6 @@ from graft.engine.records import NONE, Run, Step, close_pause
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL
-
-MAX_PAUSES: Final = 100  # pause intervals stored per run
-
-
-def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str = "") -> None:
-    """Pause a run and dequeue its steps. Running attempts continue, and their results are recorded."""
-    s.edit(run)
-    assert run.status not in FINAL, f"{run} has ended"
-    start = max(run.started_wall, min(since or s.meta.clock, s.meta.clock))
-    if s.meta.rules or since:  # release 3d910dd had neither, and recorded no pauses
-        run.pauses = (*close_pause(run.pauses, start), (start, 0))[-MAX_PAUSES:]  # it may be paused already
-    run.paused, run.paused_at, run.pause_note = kind, s.meta.now, note
-    s.record_event(run.no, 0, NONE, "paused", note or reason, run.generation)
-    for step in s.steps_of_run(run.no):
-        if step.status == "queued":
-            s.leave_queue(step)
-    if run.status == "queued":
-        s.keys.leave(run.waits_for, run_owner(run.no))
 
 
 def unpause(s: State, run: Run, note: str = "") -> None:
@@ -54,6 +34,8 @@ def unpause(s: State, run: Run, note: str = "") -> None:
     for step in sorted(live, key=lambda step: (step.position, step.scope, step.ordinal)):
         _resume(s, step, shift)
     answers.restart_timeouts(s, run.no)
+    if run.key_choice is not None:
+        answers.offer_soon(s, run)  # A withheld message is delivered now, or pauses the run again.
 
 
 def _resume(s: State, step: Step, shift: int) -> None:

@@ -9,11 +9,11 @@ from __future__ import annotations
 from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
-from graft.engine.operations import answers, interaction
-from graft.engine.operations.pause import MAX_PAUSES
+from graft.engine.operations import answers, interaction, key_choice
+from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
-from graft.engine.operations.rewind import rewind
+from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
 from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
 from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
@@ -64,8 +64,11 @@ def _is_named(step: Step, command: RetryRun) -> bool:
 
 def next_generation(
     s: State, run: Run, note: str, from_step: tuple[int, int] | None = None, change: ChangedNodes = NO_CHANGE
-) -> None:
-    """Reopen a finished run. `from_step` is the `(scope, ordinal)` of a step to rerun regardless of its status."""
+) -> list[Step]:
+    """Reopen a finished run. `from_step` is the `(scope, ordinal)` of a step to rerun regardless of its status.
+
+    Returns the discarded steps that were the cleanup of an async flow.
+    """
     assert not run.paused, f"the finished {run} is paused"
     s.edit(run)
     run.generation += 1
@@ -93,13 +96,16 @@ def next_generation(
     _reopen(s, s.scopes[run.no, 0], rerun)
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
+    if s.meta.rules >= 10:
+        key_choice.require(s, run)
+    return rerun.cleanups
 
 
 class RerunSet:
     """The steps to rerun, as ordinals by scope.
 
     `forced` steps, which include the `undone` ones, start from scratch. `opened` steps have their scope reopened.
-    `change` adds the nodes that an upgrade changed.
+    `change` adds the nodes that an upgrade changed. `cleanups` collects the result of `next_generation`.
     """
 
     def __init__(self, undone: dict[int, set[int]], steps: list[Step], change: ChangedNodes = NO_CHANGE) -> None:
@@ -110,6 +116,7 @@ class RerunSet:
         self.forced = {scope: set(ordinals) for scope, ordinals in undone.items()}
         self.opened: dict[int, set[int]] = {}
         self.named: set[tuple[int, int]] = set()  # the step that the user named, and its ancestors
+        self.cleanups: list[Step] = []
 
     def name_ancestors(self, s: State, step: Step | None) -> None:
         while step is not None:
@@ -181,7 +188,8 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
     named = {ordinal for no, ordinal in rerun.named if no == scope.no}
     invalid = named | {i for i in touched & made.keys() if made[i].status == "succeeded" and not made[i].neutral}
     history = calls.history_of(scope)
-    failed_at = 1 if any(not scope.is_call(ordinal) for ordinal in named) else history.failed_at
+    is_from_start = any(not scope.is_call(ordinal) for ordinal in named)
+    failed_at = 1 if is_from_start else history.failed_at
     plan = rewind(
         journal,
         made,
@@ -192,11 +200,18 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
     )
     remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
     cancelled = {entry.ordinal for entry in plan.entries if entry.kind == "cancel"}
+    ending = ending_position(journal, history.failed_at)
+    kept = set[int]() if is_from_start else later_results(journal, made, ending, invalid) - touched
+    if ending or (function in children and children[function].status != "succeeded"):
+        removed = (i for i in journal.order() if i in made and i not in remaining and i not in undone)
+        rerun.cleanups += (made[i] for i in removed if is_cleanup(journal.calls[i].call, ending))
     for ordinal, step in made.items():
         s.edit(step)
         if ordinal < history.first:
             continue
-        if ordinal not in remaining or (ordinal in undone and step.neutral):
+        if ordinal in kept:
+            calls.set_kept(s, scope, ordinal, is_kept=True)
+        elif ordinal not in remaining or (ordinal in undone and step.neutral):
             reset_step(s, step, rerun)
         elif ordinal in plan.reopened:
             s.move(step, "reopen", s.run_of(step).reason)
@@ -279,6 +294,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     items.count_plain(s, s.scope_of(step), step, -1)
     scopes.set_tolerated(s, step, is_tolerated=False)
     interaction.reset_stream(s, step)
+    calls.set_kept(s, s.scope_of(step), step.ordinal, is_kept=False)
     child = s.scopes.get((step.run, step.child))
     retained = (
         [] if child is None else [reset_step(s, inner, rerun, is_undone=is_undone) for inner in rerun.steps_in(child)]

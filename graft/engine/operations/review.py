@@ -8,7 +8,7 @@ rejected because it duplicates the effect if there was no undo. Only a user can 
 from __future__ import annotations
 
 from graft.engine import scopes, suspects
-from graft.engine.operations import answers, pause
+from graft.engine.operations import answers, pause, pause_start
 from graft.engine.records import Run
 from graft.engine.state import State
 from graft.statuses import MANUAL
@@ -22,6 +22,6 @@ def pause_suspect_saga(s: State, run: Run) -> None:
     if run.status in ("queued", "running") and s.graph_of(s.scopes[run.no, 0]).undoable:
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
-        pause.pause(s, run, MANUAL, MANUAL, note=suspects.MAY_BE_UNDONE)
+        pause_start.pause(s, run, MANUAL, MANUAL, note=suspects.MAY_BE_UNDONE)
         if s.meta.rules >= 9:
             answers.suspend_timeouts(s, run.no)

@@ -18,7 +18,7 @@ import msgspec
 from graft.engine import calls, scopes, shared_state, steps, undo
 from graft.engine.commands import UpgradeRun
 from graft.engine.graph import BlockGraph, PlanGraph
-from graft.engine.operations import answers, reopen
+from graft.engine.operations import answers, pause_start, reopen
 from graft.engine.operations import pause as pausing
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
@@ -89,7 +89,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
         for step in attempts:
             steps.interrupt(s, step, command.note)
         if not run.paused:
-            pausing.pause(s, run, MANUAL, MANUAL, note=pause)
+            pause_start.pause(s, run, MANUAL, MANUAL, note=pause)
         return None
     undecided = [step for step in s.steps_of_run(run.no) if step.status == "ready"]
     concluding = [scope for scope in s.scopes_of_run(run.no) if scope.status == "concluding"]

@@ -23,7 +23,7 @@ import msgspec
 from attrs import evolve, frozen
 
 from graft.engine import Engine
-from graft.engine.commands import ForceFailover
+from graft.engine.commands import ChooseKeys, ForceFailover
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.view import StateView
@@ -53,17 +53,23 @@ STAGING: Final = ".restoring"
 
 @frozen
 class Protection:
-    """The numbers of unfinished runs, and of the runs, schedules and triggers that `ForceFailover` has paused."""
+    """The numbers of unfinished runs, and of the runs, schedules and triggers that `ForceFailover` has paused.
+
+    `async_runs` counts the runs that will pause for a choice of idempotency keys if they get a message.
+    """
 
     live_runs: int
     paused_runs: int
     paused_schedules: int
     paused_triggers: int
+    async_runs: int = 0
 
     @classmethod
     def of(cls, state: State) -> Protection:
         live, (schedules, triggers) = state.live_runs(), paused_names(state)
-        return cls(len(live), sum(run.pause_note == MAY_BE_UNDONE for run in live), len(schedules), len(triggers))
+        paused_runs = sum(run.pause_note == MAY_BE_UNDONE for run in live)
+        async_runs = sum(run.key_choice is not None for run in live)
+        return cls(len(live), paused_runs, len(schedules), len(triggers), async_runs)
 
 
 @frozen
@@ -182,6 +188,8 @@ def _restore_state(
         while store.spare_rows():
             store.commit(WriteBatch(sweep=True))
         protection = None if is_current else _protect(store, index)
+        if protection is not None and protection.async_runs:
+            version = max(version, ChooseKeys.since_version)
         initialize_store(store, Founding(LOCAL_MEMBER, version=version), SystemEntropy())
     finally:
         store.close()

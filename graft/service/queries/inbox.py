@@ -19,7 +19,7 @@ from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
 from graft.plan.result_use import expected_result
 from graft.plan.types import render_type
 from graft.service.queries.run_views import step_reason
@@ -30,6 +30,10 @@ WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 REVIEW: Final = (
     f"{display_reason(f'paused {MAY_BE_UNDONE}')}; use `graft unpause` if none was, or else `graft cancel` and start a "
     "run with a new id"
+)
+KEYS_REVIEW: Final = (
+    f"{display_reason(f'paused {NEEDS_KEYS}')}; choose `old` if the lost messages are being repeated in their order, "
+    "or else `new`"
 )
 MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, send it again"
 
@@ -48,6 +52,8 @@ def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
                 "paused because the store is nearly full; free disk space, use `graft prune` or raise `storage.quota`"
             )
             yield InboxItem(run.id, run.name, "", STORE_FULL, reason, since)
+        elif run.pause_note == NEEDS_KEYS:
+            yield InboxItem(run.id, run.name, "", "paused", KEYS_REVIEW, since)
         else:
             manual = f"paused {run.pause_note or 'by a user'}; use `graft unpause` or `graft cancel`"
             yield InboxItem(

@@ -31,6 +31,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened
 from graft.engine.journal import Journal
 from graft.engine.operations.answers import addressee
+from graft.engine.operations.rewind import ending_position, is_cleanup
 from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Run, Scope, Step
 from graft.engine.state import State
 from graft.errors import StoreCorrupt
@@ -38,7 +39,7 @@ from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Node, Plan, plan_hash
 from graft.plan.artifacts import is_file
-from graft.plan.calls import EVENTS, MAX_TEXT
+from graft.plan.calls import MAX_TEXT
 from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
@@ -381,7 +382,8 @@ class TreeBuilder:
 
     def _calls(self, scope: Scope, journal: Journal, steps: dict[int, Step]) -> Iterator[StepView]:
         """Yield the calls of an async flow in order, except for the deadlines that it met."""
-        prefix, ending = self._paths.path(scope.run, scope.no, NONE), _ending_position(scope, journal)
+        ending = ending_position(journal, scope.history.failed_at if scope.history else 0)
+        prefix = self._paths.path(scope.run, scope.no, NONE)
         prefix += "/" * bool(prefix)
         for ordinal in dict.fromkeys(journal.order()):
             step, call = steps.get(ordinal), journal.calls[ordinal].call
@@ -391,7 +393,8 @@ class TreeBuilder:
             self._templates[call.template] = template.plan
             after = tuple(prefix + journal.calls[i].name for i in call.after if i in journal.calls)
             nurseries = call.nursery.split()[: -1 if len(call.nursery) == MAX_TEXT else None]  # the last may be cut off
-            view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, 0 < ending <= call.cause)
+            unwinds = ending > 0 and is_cleanup(call, ending)
+            view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, unwinds)
             yield self._step(scope, template.blocks[0].nodes[0], step, call=view)
 
     def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
@@ -451,13 +454,6 @@ class TreeBuilder:
 
     def _count(self, status: str, number: int = 1) -> None:
         self.counts[status] = self.counts.get(status, 0) + number
-
-
-def _ending_position(scope: Scope, journal: Journal) -> int:
-    """Return the position of the event that failed or cancelled an async flow, or 0."""
-    events = (entry for entry in journal.entries if entry.kind in EVENTS)
-    stops = (position for position, event in enumerate(events, 1) if event.kind == "stop")
-    return (scope.history.failed_at if scope.history else 0) or next(stops, 0)
 
 
 def _is_expired(step: Step, wall: int) -> bool:

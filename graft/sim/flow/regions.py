@@ -13,11 +13,12 @@ from typing import Final, Protocol
 from attrs import evolve
 
 from graft import raft
-from graft.engine.commands import CancelRun, ForceFailover, SetStandbys, UnpauseRun
+from graft.engine.commands import CancelRun, ChooseKeys, ForceFailover, SetStandbys, UnpauseRun
 from graft.engine.records import NONE, Run
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.errors import UsageError
 from graft.member.cluster.failover import Done, Swap, participants, scheduler_update
+from graft.plan.calls import OLD_KEYS
 from graft.plan.sim_settings import FAILOVER, FORCED_FAILOVER, REGION_FAULTS, REGION_LOSS
 from graft.raft import events as ev
 from graft.sim.failover import POLL_US, PlannedFailover
@@ -186,10 +187,16 @@ class RegionFaults:
         offline = cluster.processes[best.id] = _OfflineProcess(cluster, best.id, best.store.crash(), rng)
         offline.recover(raft.Configuration(members))
         self._world.rewind(offline)
-        paused = [run for run in offline.orchestrator.engine.state.live_runs() if run.pause_note == MAY_BE_UNDONE]
+        live = offline.orchestrator.engine.state.live_runs()
+        paused = [run for run in live if run.pause_note == MAY_BE_UNDONE]
+        undecided = [run for run in live if run.key_choice is not None]
         cluster.power_off(offline)
         for process in running:
             cluster.restart(process.id)
+        for run in undecided:
+            # The simulated senders repeat their lost signals in order.
+            self._world.log(f"an operator chooses the old idempotency keys for `{display_run(run.id)}`")
+            cluster.submit(ChooseKeys(run.no, OLD_KEYS), lambda applied: None)
         for run in paused:
             self._review(run)
 

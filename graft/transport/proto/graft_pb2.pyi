@@ -619,7 +619,7 @@ class ProgressReply(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[_records_pb2.StepProgress, _Mapping]]] = ...) -> None: ...
 
 class ActRequest(_message.Message):
-    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "environment")
+    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "environment")
     ACT_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -632,6 +632,8 @@ class ActRequest(_message.Message):
     PLAN_FIELD_NUMBER: _ClassVar[int]
     BASE_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     act: str
     run_id: str
@@ -645,8 +647,10 @@ class ActRequest(_message.Message):
     plan: bytes
     base: str
     keep: _containers.RepeatedScalarFieldContainer[str]
+    force: bool
+    keys: str
     environment: bytes
-    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class ActReply(_message.Message):
     __slots__ = ()

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 import trio
-from attrs import frozen
+from attrs import field, frozen
 from msgspec import Meta
 
 from graft.api import operations
@@ -87,6 +87,27 @@ class BulkRequest:
 
 
 @frozen
+class KeysRequest:
+    """A choice of idempotency keys: `old` if the lost messages are being repeated in their order, or else `new`.
+
+    Attributes:
+        force: Replace an earlier choice.
+    """
+
+    keys: Literal["old", "new"]
+    reason: str = ""
+    force: bool = False
+
+
+@frozen
+class BulkKeysRequest(BulkRequest):
+    """A choice of idempotency keys for several runs independently."""
+
+    keys: Literal["old", "new"] = field(kw_only=True)
+    force: bool = False
+
+
+@frozen
 class BulkFailure:
     """A run for which a bulk operation failed.
 
@@ -127,6 +148,11 @@ async def resume_run(service: Service, run_id: str) -> None:
     await service.submit(operations.Resume(run_id))
 
 
+async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
+    """Choose the idempotency keys with which an async flow acts on messages after a restore or forced failover."""
+    await service.submit(operations.ChooseKeys(run_id, body.keys, body.reason, body.force))
+
+
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
     """Record whether an uncertain step took effect."""
     result = "" if body.result is None else msgspec.json.encode(body.result).decode()
@@ -164,6 +190,12 @@ async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
     return await for_each_run(body.run_ids, lambda run_id: cancel_run(service, run_id, request))
 
 
+async def choose_keys_of_runs(service: Service, body: BulkKeysRequest) -> BulkResult:
+    """Choose the idempotency keys of several runs."""
+    request = KeysRequest(body.keys, body.reason, body.force)
+    return await for_each_run(body.run_ids, lambda run_id: choose_keys(service, run_id, request))
+
+
 async def for_each_run(run_ids: Iterable[str], operation: Callable[[str], Awaitable[None]]) -> BulkResult:
     run_ids = list(dict.fromkeys(run_ids))
     remaining, failures = iter(run_ids), dict[str, BulkFailure]()
@@ -189,9 +221,11 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/pause", pause_run, ACT),
     Route("POST", "/runs/{run_id}/unpause", unpause_run, ACT),
     Route("POST", "/runs/{run_id}/resume", resume_run, ACT),
+    Route("POST", "/runs/{run_id}/choose-keys", choose_keys, ACT),
     Route("POST", "/runs/{run_id}/resolve", resolve_step, ACT),
     Route("POST", "/runs/{run_id}/approve", approve_step, ACT),
     Route("POST", "/runs/{run_id}/reject", reject_step, ACT),
     Route("POST", "/runs/{run_id}/signal", signal_run, ACT),
     Route("POST", "/bulk/cancel", cancel_runs, ACT),
+    Route("POST", "/bulk/choose-keys", choose_keys_of_runs, ACT),
 )

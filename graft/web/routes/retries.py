@@ -26,6 +26,9 @@ TargetVersion = Annotated[
         description="The deployed version to upgrade to, or 0 for the current one. By default, a run keeps its own.",
     ),
 ]
+Force = Annotated[
+    bool, Meta(description="Retry an async flow although its cleanup may have reversed a step that is kept.")
+]
 RunIds = Annotated[tuple[str, ...], Meta(max_length=MAX_BULK_RUNS, description="A run. Repeat it for each one.")]
 
 
@@ -36,6 +39,7 @@ class RetryRequest:
     path: StepPath | None = None
     reason: str = ""
     version: TargetVersion | None = None
+    force: Force = False
 
 
 @frozen
@@ -43,6 +47,7 @@ class BulkRetryRequest(BulkRequest):
     """A retry of several runs independently. `version` refers to the flow of each."""
 
     version: TargetVersion | None = None
+    force: Force = False
 
 
 @frozen
@@ -103,7 +108,7 @@ async def retry_run(service: Service, run_id: str, body: RetryRequest) -> None:
 
 async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
     """Retry several runs, optionally on another version."""
-    request = RetryRequest(None, body.reason, body.version)
+    request = RetryRequest(None, body.reason, body.version, body.force)
     async with open_version_files(service) as find_stale:
         return await for_each_run(body.run_ids, lambda run_id: _retry(service, run_id, request, find_stale))
 
@@ -113,7 +118,7 @@ async def _retry(service: Service, run_id: str, request: RetryRequest, find_stal
     if request.version is not None:
         run = await read_for_retry(service, run_id, request.path)
         target = await find_target(service, run, request.path, request.version, find_stale)
-    await submit_retry(service, run_id, request.path, request.reason, target)
+    await submit_retry(service, run_id, request.path, request.reason, target, force=request.force)
 
 
 ROUTES = (

@@ -176,6 +176,9 @@ def print_protection(protection: Protection, flags: str) -> None:
         note(f"  {runs}: the remaining `once` steps are uncertain, and need their `check` or `graft resolve`")
         note("  lost approvals and signals must be repeated; the timeouts of their waits start again")
         note(f"  without a server, `graft resume RUN{flags}` continues a run")
+    if protection.async_runs:
+        runs = counted(protection.async_runs, "async run")
+        note(f"  {runs} will pause before acting on a signal or request: see `graft choose-keys --help`")
     if protection.paused_runs:
         note(f"  paused {counted(protection.paused_runs, 'run')} whose steps may have been undone")
     if protection.paused_schedules or protection.paused_triggers:

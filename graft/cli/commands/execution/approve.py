@@ -21,6 +21,7 @@ from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
+from graft.plan.calls import NEEDS_KEYS, choose_keys_hint
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
@@ -254,6 +255,8 @@ def request(
             reply = await wait_for_reply(engine, run_id, operation.id)
         if scope.cancelled_caught:
             note(f"run {run_id} has not replied in {seconds} s; repeat the request with --id {operation.id}")
+            if (await engine.summary(run_id)).reason.endswith(NEEDS_KEYS):
+                note(f"it was restored, and is paused: {choose_keys_hint(run_id)}")
             return exit_codes.WAITING
         if reply.status == "replied":
             out_json(reply.value)

@@ -1,4 +1,4 @@
-"""`graft pause`, `graft unpause` and `graft cancel`."""
+"""`graft pause`, `graft unpause`, `graft choose-keys` and `graft cancel`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api import exit_codes
-from graft.api.operations import Cancel, Pause, Unpause
+from graft.api.operations import Cancel, ChooseKeys, Pause, Unpause
 from graft.app.data_directory import find_step
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
-from graft.cli.options.runs import StepName, run_argument, runs_argument
+from graft.cli.options.runs import RunName, StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
-from graft.errors import RunConflict
+from graft.errors import RunConflict, UsageError
+from graft.plan.calls import KEY_CHOICES
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
@@ -69,6 +70,55 @@ def unpause(runs: tuple[str, ...], reason: str, location: Location) -> int:
     RUN is an id, an id prefix or `last`. If the run's process has exited, use `graft resume` instead.
     """
     return apply_to_runs(Unpause, runs, reason, location, "unpaused")
+
+
+@click.command("choose-keys")
+@click.argument("keys", type=click.Choice(KEY_CHOICES))
+@click.argument("runs", metavar="[RUN...]", nargs=-1, type=RunName())
+@click.option("--all", "is_all", is_flag=True, help="Choose for every run in the namespace that has no choice yet.")
+@click.option("--force", is_flag=True, help="Replace an earlier choice.")
+@reason_option()
+@location_options
+def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, reason: str, location: Location) -> int:
+    """Choose the idempotency keys of async runs after a restore or a forced failover.
+
+    Such a run pauses before it acts on a signal or a request, because its lost history may have used its next keys.
+    Choose `old` if you repeat the lost messages in their order, so that their effects are not duplicated. Otherwise
+    choose `new`, so that a new message is not taken for a lost one. You can choose before a message arrives.
+    """
+    from graft.cli.session import run_with_service
+    from graft.engine.failover import CHOSEN, NO_CHOICE
+
+    if is_all == bool(runs):
+        raise UsageError("specify either runs or --all")
+    remaining: list[str] = []  # Resolved once, so that `last` means the same run after a reconnect.
+
+    async def body(engine: Service) -> int:
+        if not remaining and is_all:
+            remaining.extend(run.run_id for run in await engine.live())
+        elif not remaining:
+            remaining.extend(dict.fromkeys([await resolve_run_id(engine, run) for run in runs]))
+        chosen = 0
+        code = exit_codes.SUCCEEDED
+        while remaining:
+            try:
+                await engine.submit(ChooseKeys(remaining[0], keys, reason, force))
+            except RunConflict as error:
+                if not (is_all and error.message.endswith((NO_CHOICE, CHOSEN))):
+                    note(f"error: {error.message}")
+                    code = exit_codes.FAILED
+            else:
+                note(f"chose {keys} keys for {remaining[0]}")
+                chosen += 1
+            del remaining[0]
+        if chosen and not engine.is_remote:
+            note(f"without a server, `graft resume RUN{location.flags}` continues a run")
+        elif not chosen and code == exit_codes.SUCCEEDED:
+            note("no run needs a choice of keys")
+        return code
+
+    with Interrupts() as interrupts:
+        return run_with_service(location, interrupts, body)
 
 
 @click.command("cancel")

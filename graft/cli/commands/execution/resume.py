@@ -11,6 +11,7 @@ from attrs import evolve
 from graft.api import exit_codes
 from graft.api.operations import Resume
 from graft.app.analysis.upgrade_preview import describe_upgrade
+from graft.app.data_directory import find_step
 from graft.app.flows.bundles import prepare_base
 from graft.app.flows.executors import choose_executor
 from graft.app.flows.loading import compile_flow, is_deployed_name
@@ -39,6 +40,11 @@ from graft.statuses import FINAL, MANUAL
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft_dsl import Compiled
+
+
+force_option = click.option(
+    "--force", is_flag=True, help="Retry an async flow although its cleanup may have reversed a step that is kept."
+)
 
 
 @click.command("resume")
@@ -110,6 +116,7 @@ async def _preview(source: RunReader, run: str | None) -> list[str]:
 )
 @click.option("--failed", is_flag=True, help="Rerun the steps that did not succeed (the default).")
 @click.option("--upgrade", is_flag=True, help="Use the current deployed version of the run's flow.")
+@force_option
 @reason_option()
 @continuing_options
 @verbosity_options
@@ -120,6 +127,7 @@ def retry(
     from_node: str | None,
     failed: bool,
     upgrade: bool,
+    force: bool,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -157,7 +165,7 @@ def retry(
                 prepared = await prepare(engine)
                 verbosity.announce(prepared.description)
                 since = await last_event(engine, prepared.run_id)
-                await submit_retry(engine, prepared.run_id, prepared.path, reason, prepared.target)
+                await submit_retry(engine, prepared.run_id, prepared.path, reason, prepared.target, force=force)
                 opened.append(prepared.run_id)
             else:
                 await resume_if_interrupted(engine, opened[0])
@@ -258,6 +266,15 @@ def resolve(
     help="Treat NODE (a path) as unchanged and keep its result. May be repeated.",
 )
 @click.option("--executor", metavar="NAME", help="Move the remaining steps to this executor, as in `graft run`.")
+@click.option(
+    "--from",
+    "from_node",
+    cls=SingleUseOption,
+    type=StepName(),
+    metavar="NODE",
+    help="In a finished run, also rerun NODE (a path), as in `graft retry`.",
+)
+@force_option
 @reason_option()
 @continuing_options
 @outside_option
@@ -269,6 +286,8 @@ def upgrade(
     target: str,
     keep: tuple[str, ...],
     executor: str | None,
+    from_node: str | None,
+    force: bool,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -288,7 +307,7 @@ def upgrade(
     compiled = _load_target(location, target, allow_outside=allow_outside, no_bundle=no_bundle)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     with Interrupts() as interrupts:
-        if plan_only and not any(map(is_async, compiled.plan.blocks)):  # a replay needs a worker
+        if plan_only and not from_node and not any(map(is_async, compiled.plan.blocks)):  # a replay needs a worker
             return _print_preview(location, run, compiled, keep)
         from graft.app.analysis.upgrade_files import stale_warning
         from graft.app.flows.validated_params import plan_for_cluster
@@ -301,8 +320,10 @@ def upgrade(
             if not moved:
                 run_id = await resolve_run_id(engine, run)
                 view = await engine.get(run_id)
+                path = None if from_node is None else find_step(await engine.get(run_id, around=from_node), from_node)
                 stale = await find_stale_steps(engine, view, compiled, keep)
-                verbosity.announce(describe_upgrade(view, compiled.plan, keep, stale.reasons))
+                rerun = [f"  also runs again: {path}, and what followed it"] if path else []
+                verbosity.announce([*describe_upgrade(view, compiled.plan, keep, stale.reasons), *rerun])
                 for change in stale.kept:
                     note(stale_warning(change, run_id, location.flags))
                 since = await last_event(engine, run_id)
@@ -312,10 +333,11 @@ def upgrade(
                     base = str(await prepare_base(engine, placed, location, note, no_bundle=no_bundle))
                 plan = await plan_for_cluster(engine, compiled.plan, warn)
                 if plan_only:
-                    await check_upgrade(engine, run_id, plan, base, keep)
+                    await check_upgrade(engine, run_id, plan, base, keep, path=path, force=force)
                     note("the new code matches the run's history")
                     return exit_codes.SUCCEEDED
-                for change in await upgrade_run(engine, run_id, plan, base, keep, stale, reason):
+                ignored = await upgrade_run(engine, run_id, plan, base, keep, stale, reason, path=path, force=force)
+                for change in ignored:
                     note(stale_warning(change, run_id, location.flags))
                 moved.append(run_id)
             summary = await engine.summary(moved[0])

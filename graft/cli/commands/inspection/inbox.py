@@ -19,6 +19,7 @@ from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
 
@@ -81,6 +82,9 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
             yield [(f"  graft resume {target}{flags}", ""), ("    once there is space", "dim")]
     elif item.kind in ("schedule", "trigger"):
         yield [(f"  graft failover --resume{flags}", "")]
+    elif item.kind == "paused" and display_reason(NEEDS_KEYS) in item.ask:
+        for keys in KEY_CHOICES:
+            yield [(f"  graft choose-keys {keys} {target}{flags}", "")]
     elif item.kind in ("paused", "quarantined"):
         verb = "unpause" if item.kind == "paused" and location.is_remote else "resume"  # `unpause` needs a process
         yield [(f"  graft {verb} {target}{flags}", "")]

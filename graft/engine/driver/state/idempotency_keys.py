@@ -3,6 +3,9 @@
 All attempts of a step share one key, even across retries of the run, because the effect may still exist. Once a step is
 undone, it and its undo get a new key, such as `order-1:charge~2`. Otherwise a service would return the refunded payment
 and ignore the next refund. The number of undos is read from the run's history.
+
+After a restore, an operator may choose new keys for the further calls of an async flow. They end like `~r5f3a9c01`
+(`graft.engine.operations.key_choice`).
 """
 
 from __future__ import annotations
@@ -52,6 +55,20 @@ class IdempotencyKeys:
         return f"{run.id}:{path}{self._suffix(run, undone_path(path) or path)}"
 
     def _suffix(self, run: Run, path: str) -> str:
+        return self._call_suffix(run, path) + self._undo_suffix(run, path)
+
+    def _call_suffix(self, run: Run, path: str) -> str:
+        """Return the suffix of the innermost call of an async flow that is, or contains, the step at `path`."""
+        if not run.key_suffix:
+            return ""
+        for ancestor in _with_ancestors(path):
+            key = self._paths.resolve(run.no, ancestor)
+            journal = None if key is None else self._values.journal(self._values.scope(run.no, key[1]))
+            if key is not None and journal is not None and key[2] in journal.calls:
+                return journal.calls[key[2]].key_suffix
+        return ""
+
+    def _undo_suffix(self, run: Run, path: str) -> str:
         """Return the `~N` suffix for a step that was undone before, or ""."""
         if run.generation == 1 or not self._values.plan(run.no).blocks[0].undoable:
             return ""

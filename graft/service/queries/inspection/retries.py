@@ -2,18 +2,35 @@
 
 A client can predict the retry of a DAG from its plan (`graft.app.analysis.retry_preview`). That of an async flow
 depends on the order of its journal, which views do not have.
+
+The *cleanup* of an async flow is what it called while its failure was unwinding. That may have reversed a step which
+the retry keeps, as `release` reverses `acquire`, and the failed step would then run again without its lock. Nothing
+tells which step, if any. So the retry is refused, unless the user names a step to rerun from or forces it.
 """
 
 from __future__ import annotations
 
 from graft.api.inspection import RetryEffect
+from graft.api.operations import PAST_CLEANUP
 from graft.engine import Engine
 from graft.engine.driver.state.loader import Loader
+from graft.engine.driver.state.paths import Paths
 from graft.engine.operations.reopen import next_generation
-from graft.engine.records import NONE, UNDO
+from graft.engine.records import NONE, UNDO, Scope, Step
+from graft.engine.state import State
+from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
+from graft.formatting import join_names
 from graft.service.queries.inspection.states import RunState
-from graft.statuses import FINAL, REOPENED
+from graft.statuses import BAD, FINAL, REOPENED
+
+
+def check_cleanup(state: RunState) -> None:
+    """Raise RunConflict if a plain retry of a run would continue past a cleanup."""
+    run = state.run
+    has_async_flow = any(scope.history is not None for scope in state.view.scopes_of(run.no))
+    if run.status in BAD and has_async_flow and (refusal := retry_effect(state, "").refusal):
+        raise RunConflict(f"run {run.id} cannot be retried as it is: {refusal}", hint=PAST_CLEANUP)
 
 
 def retry_effect(state: RunState, path: str) -> RetryEffect:
@@ -31,10 +48,58 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
     copy = engine.state
     before = [step for step in copy.steps_of_run(run.no) if not step.earlier and step.ordinal != UNDO]
     before = [step for step in before if copy.scope_of(step).of == NONE]
-    next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
-    rerun, reopened = list[str](), list[str]()
+    started = {key_of(step) for step in before if _has_started_work(copy, step)}
+    ancestry = {scope.no: _ancestry(copy, scope) for scope in copy.scopes_of_run(run.no)}
+    failed = {scope.no for scope in copy.scopes_of_run(run.no) if scope.history and scope.history.failed_at}
+    cleanups = next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
+    cleanups = [step for step in cleanups if key_of(step) in started and not path]
+    cleaned = {step.scope for step in cleanups}
+    around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run.no, no].kind != "map"}
+    rerun, reopened, kept_later, exposed = list[str](), list[str](), list[str](), list[Step]()
     for step in before:
         if step.deleted or step.earlier or step.status not in FINAL:
             is_reopened = step.status in ("running", "cancelling") and not step.deleted
             (reopened if is_reopened else rerun).append(paths.path(run.no, step.scope, step.ordinal))
-    return RetryEffect(tuple(rerun), tuple(reopened))
+            continue
+        scope = copy.scope_of(step)
+        if scope.history is not None and copy.journal_of(scope).is_kept(step.ordinal):
+            kept_later.append(paths.path(*key_of(step)))
+        is_related = step.scope in around or not cleaned.isdisjoint(ancestry[step.scope])
+        if is_related and scope.status != "ended" and step.status == "succeeded" and key_of(step) in started:
+            exposed.append(step)
+    unknown = [step for step in cleanups if step.scope in failed and _is_unmarked_success(copy, step)]
+    refusal = _refusal(paths, cleanups, exposed, unknown)
+    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal)
+
+
+def _refusal(paths: Paths, cleanups: list[Step], exposed: list[Step], unknown: list[Step]) -> str:
+    """Return `RetryEffect.refusal`, given the kept steps that a cleanup may have reversed."""
+
+    def names(steps: list[Step]) -> str:
+        return join_names([paths.path(*key_of(step)) for step in sorted(steps, key=lambda step: step.started_wall)])
+
+    if exposed:
+        return f"its cleanup ({names(cleanups)}) may have reversed a step that is kept ({names(exposed)})"
+    if unknown:
+        return f"it would repeat {names(unknown)}, which an earlier release has not marked as cleanup or as other work"
+    return ""
+
+
+def _is_unmarked_success(s: State, step: Step) -> bool:
+    """Return whether a call has succeeded, and was recorded without `Call.unwinds`."""
+    return step.status == "succeeded" and s.journal_of(s.scope_of(step)).calls[step.ordinal].call.unwinds is None
+
+
+def _has_started_work(s: State, step: Step) -> bool:
+    """Return whether a step can have had an effect: it is a task that was attempted, or it opened a scope."""
+    was_attempted = step.attempt > 0 or step.status == "succeeded"
+    return step.child != NONE or (was_attempted and s.node_of(step).action.is_task)
+
+
+def _ancestry(s: State, scope: Scope) -> list[int]:
+    """Return the numbers of a scope and of those around it."""
+    numbers = [scope.no]
+    while scope.parent_scope != NONE:
+        scope = s.scopes[scope.run, scope.parent_scope]
+        numbers.append(scope.no)
+    return numbers

@@ -1,0 +1,31 @@
+"""The start of a run's pause. Unlike its end (`graft.engine.operations.pause`), it needs no other part of the engine.
+
+So any part can pause a run without an import cycle.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from graft.engine.records import NONE, Run, close_pause
+from graft.engine.scheduler.concurrency_keys import run_owner
+from graft.engine.state import State
+from graft.statuses import FINAL
+
+MAX_PAUSES: Final = 100  # pause intervals stored per run
+
+
+def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str = "") -> None:
+    """Pause a run and dequeue its steps. Running attempts continue, and their results are recorded."""
+    s.edit(run)
+    assert run.status not in FINAL, f"{run} has ended"
+    start = max(run.started_wall, min(since or s.meta.clock, s.meta.clock))
+    if s.meta.rules or since:  # release 3d910dd had neither, and recorded no pauses
+        run.pauses = (*close_pause(run.pauses, start), (start, 0))[-MAX_PAUSES:]  # it may be paused already
+    run.paused, run.paused_at, run.pause_note = kind, s.meta.now, note
+    s.record_event(run.no, 0, NONE, "paused", note or reason, run.generation)
+    for step in s.steps_of_run(run.no):
+        if step.status == "queued":
+            s.leave_queue(step)
+    if run.status == "queued":
+        s.keys.leave(run.waits_for, run_owner(run.no))
