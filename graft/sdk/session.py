@@ -31,7 +31,7 @@ from graft.app.flows.bundles import prepare_base
 from graft.app.flows.deployments import check_path_params
 from graft.app.flows.executors import check_same_executor
 from graft.app.flows.validated_params import OLD_CLUSTER, predates_validators
-from graft.app.flows.values import download_payloads, load_params
+from graft.app.flows.values import download_payloads, earlier_params, load_params
 from graft.app.location import Location
 from graft.app.working_directory import directory_warnings
 from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
@@ -269,6 +269,10 @@ class Session:
         is_same = changed is not None and await self._has_params(run, params, uploads)
         if changed is not None and not is_same and forms and not validated_params(run.plan.root):
             is_same = await self._has_params(run, params | forms, uploads)  # an earlier release may have started it
+        if changed is not None and not is_same and any(map(is_spilled, params.values())):
+            earlier = await trio.to_thread.run_sync(earlier_params, params, uploads)
+            await self._service.send_values(uploads)
+            is_same = await self._has_params(run, earlier, uploads)
         if not is_same:
             raise RunConflict(
                 f"run {run.run_id} already exists with {'a different flow' if changed is None else 'different params'}",

@@ -154,7 +154,7 @@ def _code_of(member: Any) -> object:
 
 
 def _dumps_differently(model: Any, copy: Any) -> bool:
-    from graft.values.pydantic_codecs import customizes_json
+    from graft.values.pydantic_json import customizes_json
 
     aliases = [[field.serialization_alias for field in cls.model_fields.values()] for cls in (model, copy)]
     return aliases[0] != aliases[1] or customizes_json(model) != customizes_json(copy)

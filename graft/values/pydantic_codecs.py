@@ -18,6 +18,7 @@ from graft.plan.python_types import is_model
 from graft.plan.tags import Body, escape, make_tag
 from graft.values.class_descriptions import resolve_type, type_expression
 from graft.values.classes import class_reference, subclasses
+from graft.values.pydantic_json import customizes_json
 from graft.values.record_codecs import constant_default, removed_field, required_field
 from graft.values.sets import with_stable_sets
 
@@ -69,20 +70,6 @@ def _type_arguments(cls: Any, encoder: Encoder) -> Body:
         problem = f"after a restart, the class `{cls.__name__}` may lose its type arguments ({error})"
         encoder.warn(f"{problem}; derive a class from it at the top level of a module")
         return {}
-
-
-@lru_cache(maxsize=256)
-def customizes_json(cls: Any) -> bool:
-    """Return whether a model configures its own serialization, which then applies to requests and output."""
-    decorators, fields = cls.__pydantic_decorators__, cls.model_fields.values()
-    serializers = (pydantic.PlainSerializer, pydantic.WrapSerializer)
-    return bool(
-        decorators.field_serializers
-        or decorators.model_serializers
-        or any(key.startswith(("ser", "json_encoders")) and setting for key, setting in cls.model_config.items())
-        or any(field.exclude or getattr(field, "exclude_if", None) for field in fields)
-        or any(isinstance(item, serializers) for field in fields for item in field.metadata)
-    )
 
 
 def decode(body: Body, decoder: Decoder) -> Any:

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.plan.python_types import field_annotations, is_model
+from graft.values.encoding import Encoder
 from graft.values.registry import CodecError
 
 _OPERATIONS: Final = (
@@ -30,8 +31,6 @@ def _members(members: Any) -> list[Any]:
 
 def _sort_key(member: Any) -> tuple[int, Any]:
     """Return a key that orders any members, whatever their types."""
-    from graft.values.encoding import Encoder
-
     if type(member) is int:
         return 0, member
     if type(member) is str:

@@ -5,6 +5,7 @@ import json
 import re
 from datetime import datetime
 from decimal import Decimal
+from http import HTTPStatus
 from typing import Annotated
 
 import attrs
@@ -15,7 +16,7 @@ from hypothesis import strategies as st
 
 import graft
 from graft.app.flows.python_flows import inspection
-from graft.app.flows.values import load_params
+from graft.app.flows.values import earlier_params, load_params
 from graft.errors import InvalidParams, RunConflict
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import TAG, escape_input
@@ -180,3 +181,29 @@ def test_a_run_gets_the_instances_and_can_be_repeated(tmp_path, monkeypatch, cap
     assert json.loads(capsys.readouterr().out)["run"] == "a"
     main(["show", "a", "--data", str(tmp_path / "data"), "--json"])
     assert json.loads(capsys.readouterr().out.splitlines()[0])["params"]["price"] == {"amount": 500, "until": None}
+
+
+def test_a_run_that_an_earlier_release_started_is_recognized_by_its_params(tmp_path, monkeypatch):
+    @graft.flow
+    async def describe(status: HTTPStatus):
+        return status.name
+
+    def submit_as_before(*arguments):
+        submission = prepare_params(*arguments)
+        params = earlier_params(submission.params, arguments[-1])
+        assert params != submission.params
+        return attrs.evolve(submission, params=params)
+
+    def run(status):
+        return graft.run(describe, {"status": status}, id="a", data=tmp_path / "data")
+
+    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: tmp_path)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr("graft.sdk.functions.prepare_params", submit_as_before)
+            assert run(HTTPStatus.GONE) == "GONE"
+        assert run(HTTPStatus.GONE) == "GONE"
+        with pytest.raises(RunConflict):
+            run(HTTPStatus.OK)
+    finally:
+        graft.shutdown()

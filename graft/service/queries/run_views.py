@@ -44,7 +44,7 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
-from graft.statuses import BAD, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL
+from graft.statuses import BAD, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL, WARNING_PREFIX
 from graft.usercode.environments.flow_base import base_directory
 
 _TIE_BREAKS: Final = {
@@ -304,7 +304,8 @@ class TreeBuilder:
         assert scope.history is not None
         calls, omitted = range(scope.history.first, scope.history.end - WIDE_MAP), 0
         for step in steps:
-            if step.status == "succeeded" and step.ordinal in calls and step.ordinal != named:
+            is_uneventful = step.status == "succeeded" and not step.reason.startswith(WARNING_PREFIX)
+            if is_uneventful and step.ordinal in calls and step.ordinal != named:
                 omitted += 1
             else:
                 yield step
