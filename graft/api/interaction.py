@@ -83,7 +83,7 @@ class StreamItem:
     Attributes:
         offset: Its position in the run's stream, from 1. Pass it as `after` to resume.
         kind: `chunk`, or `reset` if the step runs again, so that its earlier chunks must be discarded.
-        step: The path of the step.
+        step: The path of the step. It is empty in the reset that stands for the expired start of a stream.
         attempt: The attempt that emitted the chunk. It is 0 in a reset.
         data: The chunk as JSON data. It is None in a reset.
     """
@@ -107,6 +107,10 @@ class StreamPage:
     items: tuple[StreamItem, ...]
     end: int
     is_last: bool
+
+    def next_after(self, after: int) -> int:
+        """Return the `after` for the next page, given the one that this page was read with."""
+        return self.items[-1].offset if self.items else after
 
 
 class _StateSource(Protocol):

@@ -587,7 +587,7 @@ class Client:
                 yield item
             if page.is_last:
                 return
-            after += len(page.items)
+            after = page.next_after(after)
 
     @remote
     async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:

@@ -36,6 +36,7 @@ from graft.config.fields import (
 from graft.config.oidc import OidcSettings
 from graft.config.rate_limits import RateLimitSettings
 from graft.plan.actions import SLOTS
+from graft.plan.deployment import RETAIN_PAYLOADS_SECONDS
 from graft.plan.pools import parse_rate
 from graft.plan.quantities import MAX_CPUS
 
@@ -287,6 +288,13 @@ class StorageSettings:
         Seconds(0),
         "How long to retain finished runs of flows that set no `retention`. 0 means forever. The leader's value "
         "applies.",
+        check=at_least(0, "s"),
+        kw_only=True,
+    )
+    retain_payloads_for: Seconds = setting(
+        Seconds(RETAIN_PAYLOADS_SECONDS),
+        "How long an active run retains the messages, replies, chunks, events and logs from before a "
+        "`graft.restart()`. 0 means until the run is removed. The leader's value applies.",
         check=at_least(0, "s"),
         kw_only=True,
     )

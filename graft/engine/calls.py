@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from graft.engine import errors, steps
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
-from graft.engine.operations import answers, interaction
+from graft.engine.operations import answers, expiry, interaction
 from graft.engine.records import (
     ARGUMENTS,
     ARTIFACTS,
@@ -396,7 +396,7 @@ def restart(s: State, scope: Scope) -> None:
 
 
 def _sweep(s: State, scope: Scope) -> None:
-    """Delete the steps of the histories before a restart. Their calls stay, to name them in events."""
+    """Delete the steps of the histories before a restart. Their calls stay until their events expire."""
     history, by_scope = history_of(scope), dict[int, list[Step]]()
     for step in s.steps_of_run(scope.run):
         by_scope.setdefault(step.scope, []).append(step)
@@ -410,5 +410,6 @@ def _sweep(s: State, scope: Scope) -> None:
             s.write("values", value_key(child.run, child.no, NONE, PARAMS), None)
             s.children.pop((child.run, child.no), None)
             s.drop_scope(child)
+    expiry.record_old_history(s, scope, obsolete)
     update(s, scope, swept=history.first)
     scope.retained_bound = 0

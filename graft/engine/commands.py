@@ -51,6 +51,7 @@ Runs count their tolerated failures. A trigger forgets the firings with the most
 A step whose timeout is zero expires at once. A wait that expires takes a signal that was held back for it. A wait that
 is not in the run's plan has its signal checked by a decision.
 A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
+A restart records what it leaves behind, so that this can expire.
 """
 
 FAIR_RULES: Final = 3
@@ -742,6 +743,25 @@ class SweepRun(Command):
     since_version = 2
     run: int
     limit: int
+
+
+class ExpirePayloads(Command):
+    """Delete a batch of what the restarts of a live run have left behind, up to its old history number `histories`.
+
+    `events` replaces or deletes rows by their log index. `values` holds keys without the run's prefix, and `answers`
+    the numbers of messages. The last batch also has the stream's expired offset, and a new `Run.logs_expired_at`.
+    """
+
+    tag = 96
+    since_version = 13
+    run: int
+    histories: int
+    events: tuple[tuple[int, bytes | None], ...] = ()
+    values: tuple[bytes, ...] = ()
+    answers: tuple[int, ...] = ()
+    streamed: int = 0
+    logs_expired_at: int = 0
+    is_last: bool = False
 
 
 class DropPlans(Command):

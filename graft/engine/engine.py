@@ -47,6 +47,7 @@ from graft.engine.commands import (
     DeployFlow,
     DrainMember,
     DropPlans,
+    ExpirePayloads,
     FireSchedule,
     FireTrigger,
     ForceFailover,
@@ -89,7 +90,17 @@ from graft.engine.commands import (
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
-from graft.engine.operations import answers, interaction, key_choice, pause, pause_start, removal, reopen, upgrade
+from graft.engine.operations import (
+    answers,
+    expiry,
+    interaction,
+    key_choice,
+    pause,
+    pause_start,
+    removal,
+    reopen,
+    upgrade,
+)
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
 from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
@@ -711,6 +722,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ReleaseClaims: _on_state(claims.release),
     RemoveRuns: _single_section(Engine._remove),
     SweepRun: _single_section(Engine._sweep),
+    ExpirePayloads: _on_state(expiry.expire),
     DropPlans: _on_state(removal.drop_plans),
     ForgetResults: _single_section(Engine._forget_results),
     AddToken: _on_state(tokens.add),

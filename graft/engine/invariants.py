@@ -380,6 +380,14 @@ def _check_kept_calls(s: State, scope: Scope) -> None:
         assert ordinal not in journal.order(), f"{step} is kept, and was called again"
 
 
+def only_old_histories_expire(s: State) -> None:
+    """Check that no more histories have expired than restarts have recorded, and none before the rules allow it."""
+    for run in s.runs.values():
+        assert 0 <= run.expired_histories <= run.old_histories, f"{run} has expired a history that is not old"
+        assert not run.logs_expired_at or run.expired_histories, f"the logs of {run} have expired without a history"
+        assert not run.old_histories or s.meta.rules >= 10, f"{run} has recorded a history that older members lack"
+
+
 INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     scopes_count_their_live_steps,
     runs_end_with_their_root,
@@ -405,4 +413,5 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     timers_match_statuses,
     runs_use_their_latest_plan,
     journals_match_histories,
+    only_old_histories_expire,
 )

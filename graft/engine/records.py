@@ -50,6 +50,7 @@ RECEIVER: Final = 15  # the wait that received a request, likewise
 REPLY: Final = 16  # the reply to a request, likewise
 PUBLISHED: Final = 17  # a field of the published state, by the digest of its name: see `series_key`
 CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
+OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
 ADDED: Final = 31  # plan added by a step, under the scope it opened (ordinal NONE)
@@ -289,6 +290,9 @@ class Run(Record):
     tolerated: int = 0  # its steps with `is_tolerated`
     key_choice: KeyChoice | None = None
     key_suffix: str = ""  # for the idempotency keys of its next calls
+    old_histories: int = 0  # how many its restarts have recorded (`graft.engine.operations.expiry`)
+    expired_histories: int = 0  # how many of those have expired
+    logs_expired_at: int = 0  # members delete the logs that its deleted steps wrote before this time (Unix ms)
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""

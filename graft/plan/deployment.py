@@ -28,6 +28,7 @@ LOCAL_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,49}")
 TriggerKind = Literal["webhook", "file", "flow"]
 
 MAX_TRIGGERS: Final = 32  # per flow
+RETAIN_PAYLOADS_SECONDS: Final = 7 * 86_400  # the default of `storage.retain_payloads_for`
 
 SIGNATURE_HEADERS: Final = {
     "stripe": ("stripe-signature",),

@@ -153,7 +153,7 @@ class _Stream(AsyncIterator[StreamItem]):
         if not self._items and self._has_more:
             page = await self._fetch(self._after)
             self._items += page.items
-            self._after += len(page.items)
+            self._after = page.next_after(self._after)
             self._has_more = not page.is_last and (self._follow or self._after < page.end)
         if not self._items:
             raise StopAsyncIteration

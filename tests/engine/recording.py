@@ -55,6 +55,8 @@ from graft.plan.actions import PythonAction
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
+from tests.async_flows import test_expiry
+from tests.async_flows.sites import Site
 from tests.cluster.members import led_by_c, open_cluster
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
@@ -371,7 +373,18 @@ async def streams(base: Path) -> None:
     harness.apply(StartRun("second", harness.engine.state.runs[1].plan, b"{}", first_signal=first))
 
 
+async def expiry(base: Path) -> None:
+    """Restart an async flow after a request and a sub-flow that emits, and let that history expire."""
+    async with open_cluster(base, "a", files=base / "files") as cluster:
+        site = Site(cluster, base)
+        await site.ready()
+        await site.start(test_expiry.desk)
+        await test_expiry.serve(site, "hello")
+        await test_expiry.expire(site)
+
+
 TOGETHER: Final = {
+    "expiry": expiry,
     "failover": failover,
     "key_choice": key_choice,
     "claims": claims,

@@ -23,6 +23,7 @@ STATES = {
     "costs": (10, "2e5aa5a1c13a08da"),
     "deployments": (8, "750a88722aa16ea9"),
     "doubts": (15, "af58b3a57539833c"),
+    "expiry": (22, "2516749704f9b17a"),
     "failover": (11, "2491a68330a2d12d"),
     "files": (9, "061fac133d24a49a"),
     "home": (9, "f7a3590286c90932"),

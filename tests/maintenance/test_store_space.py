@@ -255,9 +255,11 @@ async def test_steps_leave_a_member_that_cannot_write(base: Path, monkeypatch: p
         disk = Disk(full, monkeypatch)
         disk.rejects_writes = True
         run_id = await cluster.start(SPREAD, other)  # the cluster has yet to learn that it is full
-        assert (await cluster.end(other, run_id)).status == "succeeded"
-        disk.rejects_writes = False
         members = other.member.host.engine.state.members
+        await until(lambda: not members[full.id].live)
+        assert (await cluster.end(other, run_id)).status == "succeeded"
+        assert (await cluster.end(other, await cluster.start(SPREAD, other))).status == "succeeded"
+        disk.rejects_writes = False
         await until(lambda: members[full.id].live and members[full.id].slots == cluster.slots)
         await cluster.settled()
 

@@ -7,7 +7,8 @@ deduplicates it. The engine does not track which requests await a reply. It reco
 which a reader can tell whether a reply may still come (`graft.service.queries.interaction`). That stays true across
 retries and restarts, with no list that a flow could let grow.
 
-A stream row holds a batch of one attempt's chunks, or a reset, under the offset of its last item.
+A stream row holds a batch of one attempt's chunks, or a reset, under the offset of its last item. Requests, replies
+and chunks from before a restart expire (`graft.engine.operations.expiry`).
 """
 
 from __future__ import annotations
@@ -88,6 +89,11 @@ def reset_stream(s: State, step: Step) -> None:
         _append_row(s, step, 1, 0, None)
         s.edit(step)
         step.chunks, step.stream_path = 0, ""
+
+
+def mark_stream_start(s: State, run: Run, offset: int) -> None:
+    """Replace the last row that has expired by a reset without a step, so that readers notice the loss."""
+    s.write("values", series_key(run.no, CHUNKS, offset), _pack(("", 0, None)))
 
 
 def _append_row(s: State, step: Step, size: int, attempt: int, data: bytes | None) -> None:

@@ -150,6 +150,7 @@ class LogArchiver(MemberObserver):
             chunks = [chunk for chunk in decode_chunks(run.rows) if chunk.origin == self._origin]
             is_current = chunks and chunks[-1].total_bytes == sum(sizes.values())
             run.offsets = sizes if is_current else archived_offsets(chunks, self._blobs)
+        run.offsets = {path: offset for path, offset in run.offsets.items() if path in sizes}  # others have expired
         grown = {path: size for path, size in sizes.items() if size > run.offsets.get(path, 0)}
         segments = new_segments(self._logs, run.run_id, run.offsets, grown)
         if not segments:

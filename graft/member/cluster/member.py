@@ -33,6 +33,7 @@ from graft.member.cluster.rollback_detection import RollbackNotices
 from graft.plan import DeclaredPool
 from graft.raft.messages import Message
 from graft.service.maintenance.indexer import Indexer
+from graft.service.maintenance.payload_expiry import PayloadExpiry
 from graft.service.maintenance.retention import Pruner
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.maintenance.sweeper import Sweeper
@@ -158,6 +159,7 @@ class ClusterMember:
         self._limits, self._pools = ClusterConfig() if limits is None else limits, pools
         self.space = SpaceMonitor(host, self.rpc)
         self.sweeper, self.pruner = Sweeper(host), Pruner(host)
+        self.expiry = PayloadExpiry(host, self.space)
         self.runs = ClusterRuns(host)
         duties = (
             self._configure,
@@ -168,6 +170,7 @@ class ClusterMember:
             self.sweeper.lead,
             self.sweeper.expire_results_periodically,
             self.pruner.lead,
+            self.expiry.lead,
             self.runs.quotas.lead,
             TriggerWatcher(host).lead,
         )
@@ -279,5 +282,6 @@ class ClusterMember:
             nursery.start_soon(self.space.run)
             await nursery.start(self._lease_driver.run)
             nursery.start_soon(self.indexer.run)
+            nursery.start_soon(self.expiry.run)
             nursery.start_soon(self.sweeper.run)  # after registration, the state covers all of this member's attempts
             task_status.started()

@@ -41,6 +41,7 @@ from graft.service.anomalies import AnomalyHooks
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.service.maintenance.file_encryption import encrypt_files
 from graft.service.maintenance.indexer import Indexer
+from graft.service.maintenance.payload_expiry import PayloadExpiry, local_retention_ms
 from graft.service.maintenance.retention import Pruner
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.maintenance.sweeper import Sweeper
@@ -191,6 +192,7 @@ async def _open_engine(
             SecretCipher.ephemeral() if ephemeral else SecretCipher(file=data / KEY_FILE, create_key=True)
         )
         space, sweeper, collector = SpaceMonitor(host), Sweeper(host), FileCollector(host)
+        expiry = PayloadExpiry(host, space, local_retention_ms())
         indexer = Indexer(host, None if ephemeral else data)
         if blobs is not None:
             blobs.clear_leftovers()
@@ -213,6 +215,8 @@ async def _open_engine(
                         nursery.start_soon(task)
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
+                    nursery.start_soon(run_forever, expiry.lead)
+                    nursery.start_soon(expiry.run)  # noqa: ASYNC113 - no need to wait for start-up
                     nursery.start_soon(TriggerWatcher(host).lead)
                     nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left
                     try:

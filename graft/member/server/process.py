@@ -360,6 +360,7 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         name: own.environment for name, own in namespace_settings(settings.namespaces).items()
     }
     member.pruner.default = run_retention(settings)
+    member.expiry.retention_ms = round(settings.storage.retain_payloads_for * 1000)
     member.runs.quotas.configured = {
         name: (namespace.max_active_runs, int(namespace.max_stored_bytes))
         for name, namespace in namespace_settings(settings.namespaces).items()

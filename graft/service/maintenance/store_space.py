@@ -254,7 +254,9 @@ class SpaceMonitor:
             return
         self._logged_level, self._improved_at = level, math.inf
         if level > Level.FREE:
-            text = f"{self._describe(self._host.member, self._own)}; {FREE_SPACE_HINT}"
+            member = self._host.member
+            is_exception = self.is_short(member) and self.level == Level.FREE
+            text = f"{self._describe(member, self._own)}; {_minority_hint(member) if is_exception else FREE_SPACE_HINT}"
         else:
             text = f"the store has free space again: {self._own.text}"
         for observer in self._host.observers:

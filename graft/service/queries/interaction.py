@@ -18,6 +18,7 @@ from graft.engine.driver.state.interaction import (
 )
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.operations.expiry import EXPIRED
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run, canonical_json
 from graft.errors import RunConflict, UnknownRun
@@ -77,10 +78,13 @@ class InteractionReader:
         return statuses
 
     def stream_page(self, run_id: str, after: int) -> StreamPage:
+        """Return the next items of a run's stream. Raises RunConflict if they have expired, unless `after` is 0."""
         run, items, size = self.run(run_id), list[StreamItem](), 0
         for row in stream_rows(self._view, run.no, after) if run.streamed > after else ():
             chunks = [None] if row.data is None else msgspec.json.decode(row.data)
             kind, first = "reset" if row.data is None else "chunk", row.end - len(chunks) + 1
+            if not row.path or (not items and first > after + 1):
+                return _page_after_expiry(run, after, first - 1 if row.path else row.end)
             offsets = range(max(first, after + 1), row.end + 1)[: MAX_PAGE_ITEMS - len(items)]
             items += (StreamItem(offset, kind, row.path, row.attempt, chunks[offset - first]) for offset in offsets)
             size += len(row.data or b"")
@@ -93,6 +97,7 @@ class InteractionReader:
         run, number = self.run(run_id), request_number(REQUEST_PREFIX + id)
         if (reply := stored_reply(self._view, run.no, number)) is not None:
             return ReplyView(reply[0], msgspec.json.decode(reply[1]))
+        self._check_not_expired(run, id, number)
         if stored_request(self._view, run.no, number) is None:
             raise RunConflict(f"run {run_id} has no request with the id {id[:80]}")
         if run.status in FINAL:
@@ -101,6 +106,13 @@ class InteractionReader:
             return ReplyView("pending")
         problem = f"run {run_id} received the request {id}, but its flow ended or restarted without replying"
         return ReplyView("unanswered", problem)
+
+    def _check_not_expired(self, run: Run, id: str, number: int) -> None:
+        if self._view.answer(run.no, number) == EXPIRED:
+            raise RunConflict(
+                f"run {run.id} received the request {id[:80]} before it restarted, and the reply has expired",
+                hint="it was not delivered again; raise `storage.retain_payloads_for` to retain replies for longer",
+            )
 
     def _has_live_receiver(self, run: Run, number: int) -> bool:
         """Return whether a request is in the current history of an async flow that has not finished."""
@@ -117,11 +129,26 @@ class InteractionReader:
     def check_is_repeat(self, run: Run, id: str, name: str, value: bytes) -> None:
         """Raise RunConflict unless the request that a run has accepted under an id has this name and JSON."""
         number = request_number(REQUEST_PREFIX + id)
+        self._check_not_expired(run, id, number)
         earlier = self._view.answer(run.no, number) or b"null"
         is_same = earlier == value or _canonical(earlier) == _canonical(value)
         if not is_same or stored_request(self._view, run.no, number) != (REQUEST_PREFIX + name, REQUEST_PREFIX + id):
             problem = f"run {run.id} already has a different request with the id {id}"
             raise RunConflict(problem, hint="use a new id for each request")
+
+
+def _page_after_expiry(run: Run, after: int, expired_to: int) -> StreamPage:
+    """Return the reset that stands for the expired items, or raise RunConflict if the reader has some of them.
+
+    The reset is alone in its page. An older client, which counts items, then gets the error instead of duplicates.
+    """
+    if after:
+        raise RunConflict(
+            f"the stream of run {run.id} has expired up to offset {expired_to}, so it cannot resume after {after}",
+            hint=f"read it after offset {expired_to}, or from the start",
+        )
+    is_last = run.status in FINAL and expired_to >= run.streamed
+    return StreamPage((StreamItem(expired_to, "reset", "", 0),), run.streamed, is_last)
 
 
 def _canonical(data: bytes) -> bytes:

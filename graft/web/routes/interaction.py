@@ -101,7 +101,7 @@ async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes
             yield data + END if page.is_last else data or KEEPALIVE  # noqa: ASYNC119 - closed by its caller
             if page.is_last:
                 return
-            prefix, wait_seconds, after = b"", WAIT_SECONDS, after + len(page.items)
+            prefix, wait_seconds, after = b"", WAIT_SECONDS, page.next_after(after)
 
 
 ROUTES = (

@@ -29,7 +29,7 @@ import tempfile
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
@@ -452,6 +452,21 @@ class LogStore:
         except OSError:
             return []
         return sorted(unquote(name) for name in names if not name.startswith(".") and safe_name(unquote(name)) == name)
+
+    def paths_older_than(self, run_id: str, timestamp: float) -> list[str]:
+        """Return the paths of the steps whose log was last written before a Unix time."""
+        older = []
+        for path in self.paths(run_id):
+            with suppress(OSError):
+                if self.file(run_id, path).lstat().st_mtime < timestamp:
+                    older.append(path)
+        return older
+
+    def delete(self, run_id: str, paths: Iterable[str]) -> None:
+        """Delete the logs of some steps."""
+        for path in paths:
+            with suppress(OSError):
+                self.file(run_id, path).unlink()
 
     def set_aside(self, run_id: str) -> None:
         """Move a run's logs to the trash, so that its id can be reused. `clear_aside` deletes them."""

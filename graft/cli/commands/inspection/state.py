@@ -62,7 +62,7 @@ def stream(run: str | None, after: int, follow: bool, as_json: bool, location: L
                     else:
                         printer.print(item)
                 flush()
-                offset += len(page.items)
+                offset = page.next_after(offset)
                 if page.is_last or not (follow or offset < page.end):
                     return
         finally:
@@ -82,7 +82,10 @@ class _Printer:
             self.end_line()
         if item.kind == "reset":
             flush()
-            note(f"{one_line(item.step)} runs again: disregard its output so far")
+            if item.step:
+                note(f"{one_line(item.step)} runs again: disregard its output so far")
+            else:
+                note(f"the stream has expired up to offset {item.offset}")
         elif not isinstance(item.data, str):
             out_json(item.data)
         elif item.data:
