@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import Deploy, ScheduleView
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
+    from graft.app.location import Location
     from graft.plan.deployment import DeclaredSchedule
     from graft_dsl import Compiled
 
@@ -153,6 +154,21 @@ class Backfill:
             return run_id, await self._engine.summary(run_id)
         except UnknownRun:
             return run_id, None
+
+
+async def unfired_schedules_warning(service: Service, location: Location, flow: str, declared: Sequence[str]) -> str:
+    """Return a warning if nothing will start the scheduled runs of a flow, or an empty string."""
+    from graft.app.data_directory import has_scheduler
+
+    stored = [schedule for schedule in await service.schedules() if schedule.flow == flow]
+    remedies = []
+    if set(declared) - {schedule.name for schedule in stored}:
+        remedies.append(f"add it with `graft deploy FLOW{location.flags}`")
+    elif all(schedule.paused for schedule in stored):
+        return ""
+    if not location.is_remote and not has_scheduler(location.data):
+        remedies.append(f"start `graft serve` on {location.data} before this program")
+    return f"warning: nothing will fire the schedule of {flow}: {', and '.join(remedies)}" if remedies else ""
 
 
 def find_schedule(schedules: Sequence[ScheduleView], name: str) -> ScheduleView:

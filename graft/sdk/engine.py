@@ -31,7 +31,7 @@ from graft.sdk.session import Reply, Session
 from graft.service.local import LocalService
 from graft.worker.hosts.__main__ import take_channel
 
-IDLE_SECONDS: Final = 300.0  # without calls or unfinished runs, before the process exits
+IDLE_SECONDS: Final = 300.0  # without calls, unfinished runs or resumed flows, before the process exits
 POLL_SECONDS: Final = 0.5
 BLOCKED_SECONDS: Final = 3.0  # how long a step may block the event loop after the host has exited
 
@@ -73,8 +73,9 @@ class _Connection:
 
 
 class _Engine:
-    def __init__(self, control: socket.socket, location: Location) -> None:
+    def __init__(self, control: socket.socket, location: Location, resumed_flows: set[str]) -> None:
         self._control, self._location = control, location
+        self._resumed_flows = resumed_flows  # see `Session`
         self._runs: dict[str, None] = {}  # see `Session`
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
@@ -106,6 +107,7 @@ class _Engine:
                 while (message := socket.recv_fds(self._control, 1, 1))[0]:
                     if message[0] == RETIRE:
                         self._idle_seconds = 0.0
+                        token.run_sync_soon(self._resumed_flows.clear)  # its successor adopts their runs
                     for fd in message[1]:
                         os.set_inheritable(fd, False)
                         token.run_sync_soon(self._accepted.send_nowait, fd)
@@ -125,9 +127,10 @@ class _Engine:
             self._directory = os.open(self._location.data, os.O_RDONLY)
         try:
             async with trio.open_nursery() as monitor:
-                session = Session(service, self._location, self._runs, monitor)
+                session = Session(service, self._location, self._runs, self._resumed_flows, monitor)
                 if not self._is_closing.is_set():
                     await session.resume_runs(self._notices.append)
+                    monitor.start_soon(session.adopt_runs, self._notices.append)
                 monitor.start_soon(self._monitor, session)
                 async with trio.open_nursery() as calls:
                     async for fd in self._backlog:
@@ -167,7 +170,7 @@ class _Engine:
         while True:
             await trio.sleep(POLL_SECONDS)
             self._check_directory()
-            if await session.has_unfinished_runs() or self._connections:
+            if await session.has_unfinished_runs() or self._connections or self._resumed_flows:
                 self._used_at = time.monotonic()
             elif time.monotonic() - self._used_at >= self._idle_seconds:
                 self._stop_accepting()
@@ -223,8 +226,8 @@ def main() -> None:
     sys.setswitchinterval(SWITCH_SECONDS)
     control, buffer = take_channel(), bytearray()
     control.setblocking(True)
-    while (location := pop_message(buffer)) is None:
+    while (arguments := pop_message(buffer)) is None:
         buffer += control.recv(1) or sys.exit()  # reading further would discard the socket of the first call
     with suppress(KeyboardInterrupt), Interrupts() as interrupts:
-        run_in_loop(lambda: _Engine(control, location).run(interrupts), interrupts)
+        run_in_loop(lambda: _Engine(control, *arguments).run(interrupts), interrupts)
     signal.alarm(math.ceil(BLOCKED_SECONDS))  # a thread that a task left behind must not keep the host waiting

@@ -146,7 +146,7 @@ def signal_with_start(
     """Send a signal to the run `id`, and start that run in the same commit if it does not exist.
 
     Args:
-        flow: As for `start`. An existing run must have the same flow and params.
+        flow: As for `start`. An existing run must have the same params, and keeps its version of the flow.
         name: The name of the signal.
         payload: Its data.
         id: The id of the run.
@@ -155,7 +155,7 @@ def signal_with_start(
         **options: `data`, `server`, `executor` and `namespace`, as for `start`.
 
     Raises:
-        RunConflict: If the run has finished, or has a different flow or different params.
+        RunConflict: If the run has finished, belongs to another flow, or has different params.
     """
     message = message_of(name, payload, signal_id, is_request=False)
     return Run(complete(_deliver(BLOCKING, flow, params, id, message, **options)))
@@ -234,7 +234,10 @@ async def aget_run(
 
 
 def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
-    """Resume the interrupted runs of a flow, and return all its unfinished runs. A service calls this at start-up."""
+    """Resume the interrupted runs of a flow, and return all its unfinished runs. A service calls this at start-up.
+
+    In a data directory, runs that are interrupted later are resumed too, until the program exits or calls `shutdown`.
+    """
     return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server, namespace)))]
 
 
@@ -372,7 +375,9 @@ async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Loc
 async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:
     check_caller()
     program, loaded = await _load(waiter, flow, location)
-    run_ids = await call(waiter, location, "recover", program.plan.name)
+    run_ids = await call(waiter, location, "recover", program)
+    if not location.is_remote:
+        engines.add_resumed_flow(location, program.plan.name)
     return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]
 
 

@@ -42,7 +42,11 @@ class LoadedFlow:
         path = compiled.path if function is None else Path(function.function.__code__.co_filename)
         path = path.absolute() if path and path.is_file() else None
         base, types = compiled.base.absolute(), param_types(compiled)
-        program = Program(compiled.plan, base, path, compiled.retention, function is not None, param_types=types)
+        schedules = tuple(schedule.name for schedule in compiled.schedules)
+        is_object = function is not None
+        program = Program(
+            compiled.plan, base, path, compiled.retention, is_object, param_types=types, schedules=schedules
+        )
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
 
 

@@ -48,6 +48,7 @@ class Program:
     is_object: bool  # it comes from a flow object, and not from a file
     is_deployed: bool = False  # the service already has `base`
     param_types: PythonType = ANY
+    schedules: tuple[str, ...] = ()  # the names of those that it declares
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _load_program, (self._pickled,)

@@ -138,7 +138,7 @@ class _Connection:
 class EngineProcess:
     """A child that runs `graft.sdk.engine`. It has its own session, so Ctrl-C reaches only the host."""
 
-    def __init__(self, location: Location) -> None:
+    def __init__(self, location: Location, resumed_flows: set[str]) -> None:
         self.is_retired = False
         self._output = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `release`
         self._last_output = ""
@@ -153,7 +153,7 @@ class EngineProcess:
                 stderr=self._output,
                 start_new_session=True,
             )
-            self.control.sendall(encode(location))
+            self.control.sendall(encode((location, resumed_flows)))
 
     def submit(self, request: bytes, deliver: Deliver) -> Callable[[], None]:
         """Start a call, and return the function that cancels it. Raises ConnectionError if the engine has stopped."""
@@ -208,7 +208,13 @@ class EnginePool:
         self._lock = threading.RLock()
         self._engines: dict[tuple[Location, Hashable], EngineProcess] = {}  # least recently used first
         self._exiting: list[EngineProcess] = []
+        self._resumed_flows: dict[Location, set[str]] = {}  # whose runs the newest engine of each location adopts
         self.shutdowns = 0
+
+    def add_resumed_flow(self, location: Location, name: str) -> None:
+        """Make the later engines of a data directory adopt the interrupted runs of a flow too."""
+        with self._lock:
+            self._resumed_flows.setdefault(location, set()).add(name)
 
     def submit(self, location: Location, request: bytes, deliver: Deliver) -> tuple[EngineProcess, Callable[[], None]]:
         """Start a call, and return its engine and the function that cancels it."""
@@ -226,10 +232,10 @@ class EnginePool:
         for age, (key, engine) in enumerate(reversed(list(self._engines.items())), 1):
             if engine.has_exited():
                 self._exiting.append(self._engines.pop(key))
-            elif key[0] == location or age >= MAX_WARM:
+            elif key[0] == location or (age >= MAX_WARM and key[0] not in self._resumed_flows):
                 engine.retire()
         self._reap()
-        return EngineProcess(location)
+        return EngineProcess(location, self._resumed_flows.get(location, set()))
 
     def _reap(self) -> None:
         for engine in [engine for engine in self._exiting if engine.has_exited()]:
@@ -240,6 +246,7 @@ class EnginePool:
         """Stop all engines."""
         with self._lock:
             self.shutdowns += 1
+            self._resumed_flows.clear()
             while self._engines:
                 self._exiting.append(engine := self._engines.popitem()[1])
                 engine.stop()
@@ -251,6 +258,7 @@ class EnginePool:
         for engine in (*self._engines.values(), *self._exiting):
             engine.release()
         self._engines, self._exiting = {}, []
+        self._resumed_flows = {}
 
 
 engines: Final = EnginePool()

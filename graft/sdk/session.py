@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 import math
 import os
 import re
@@ -42,6 +43,7 @@ from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
 from graft.plan.spilled import is_spilled
 from graft.plan.validators import has_validators, validated_params, without_validators
+from graft.sdk.adoption import adopt_runs
 from graft.sdk.exceptions import RunBlocked, failure_of
 from graft.sdk.messages import Outputs, Program, ReplyKind
 from graft.service.queries.history import FILES
@@ -78,6 +80,15 @@ def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
 
     plan = with_executor(program.plan, run.plan.executor)
     return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else align_validators(run.plan, plan))
+
+
+def _is_other_version(run: RunView, program: Program) -> bool:
+    return run.name == program.plan.name and _changed_tasks(run, program) is None
+
+
+def _conflict(run: RunView, difference: str) -> RunConflict:
+    hint = f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run"
+    return RunConflict(f"run {run.run_id} already exists with {difference}", hint=hint)
 
 
 @define
@@ -119,7 +130,8 @@ class Session:
     """A host's view of a service.
 
     `runs` has the ids of the local runs that the host started or continued, as an ordered set. It outlives the session,
-    so that they continue under the next owner of the data directory.
+    so that they continue under the next owner of the data directory. So does `resumed_flows`, the names of the flows
+    whose interrupted runs it adopts.
     """
 
     WAITS: Final = frozenset(
@@ -127,8 +139,17 @@ class Session:
     )
     """The methods that are cancelled when the host stops waiting for them."""
 
-    def __init__(self, service: Service, location: Location, runs: dict[str, None], nursery: trio.Nursery) -> None:
+    def __init__(
+        self,
+        service: Service,
+        location: Location,
+        runs: dict[str, None],
+        resumed_flows: set[str],
+        nursery: trio.Nursery,
+    ) -> None:
         self._service, self._location, self._runs = service, location, runs
+        self._resumed_flows = resumed_flows
+        self._checked_schedules: set[str] = set()  # by the names of their flows
         self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
         self._monitor, self._lookups = RunMonitor(service, self._watch, nursery), _SharedLookups()
@@ -152,6 +173,16 @@ class Session:
             except UsageError as error:
                 del self._runs[run_id]
                 notify(str(error))
+
+    async def adopt_runs(self, notify: Callable[[str], None]) -> None:
+        """Resume the runs of `resumed_flows` as they are interrupted, until cancelled."""
+
+        def notify_once(text: str) -> None:
+            if text not in self._warned:
+                self._warned.add(text)
+                notify(text)
+
+        await adopt_runs(self._service, self._resumed_flows, self._resume, notify_once)
 
     async def has_unfinished_runs(self) -> bool:
         """Check the runs in rotation, and forget those that have finished."""
@@ -207,22 +238,35 @@ class Session:
                     program, params = evolve(program, plan=without_validators(program.plan)), params | forms
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
+                if program.schedules:
+                    await self._warn_about_schedules(reply, program)
                 existing = None
                 if not (is_new and program.is_deployed and self._location.is_remote):  # repeating that is harmless
-                    with suppress(UnknownRun):
-                        existing = await self._service.get(run_id, brief=True)
+                    existing = await self._find_run(run_id)
                 if existing is None:
-                    await self._start_new(reply, program, params, run_id, message)
+                    try:
+                        return await self._start_new(reply, program, params, run_id, message)
+                    except RunConflict:
+                        # Another version of the flow may have started the run just now.
+                        if message is None or (existing := await self._find_run(run_id)) is None:  # noqa: ASYNC120
+                            raise
+                if message is not None and _is_other_version(existing, program):
+                    await self._check_common_params(existing, program, params, uploads)
                 else:
                     await self._check_is_same(reply, existing, program, params, forms, uploads)
-                    if message is not None:
-                        operation = Request if message.is_request else Signal
-                        await self._service.submit(operation(run_id, message.name, message.data, message.id))
-                    await self._resume(run_id)
+                if message is not None:
+                    operation = Request if message.is_request else Signal
+                    await self._service.submit(operation(run_id, message.name, message.data, message.id))
+                await self._resume(run_id)
         finally:
             self._starting[run_id] -= 1
             if not self._starting[run_id]:
                 del self._starting[run_id]
+
+    async def _find_run(self, run_id: str) -> RunView | None:
+        with suppress(UnknownRun):
+            return await self._service.get(run_id, brief=True)
+        return None
 
     async def _start_new(
         self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, message: Message | None
@@ -243,9 +287,20 @@ class Session:
             return f"call `os.chdir({str(directory)!r})` before starting the run"
 
         for text in directory_warnings(program.plan, program.base, Path.cwd(), fix):
-            if text not in self._warned:
-                self._warned.add(text)
-                await reply("notice", f"warning: {text}")
+            await self._notify_once(reply, f"warning: {text}")
+
+    async def _warn_about_schedules(self, reply: Reply, program: Program) -> None:
+        from graft.app.schedules import unfired_schedules_warning
+
+        if (name := program.plan.name) not in self._checked_schedules:
+            self._checked_schedules.add(name)
+            if text := await unfired_schedules_warning(self._service, self._location, name, program.schedules):
+                await reply("notice", text)
+
+    async def _notify_once(self, reply: Reply, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            await reply("notice", text)
 
     async def _prepare_base(self, reply: Reply, program: Program) -> Path:
         if program.is_deployed:
@@ -257,7 +312,7 @@ class Session:
         reads_code = self._location.is_remote or any(map(is_async, program.plan.blocks))
         base = await (self._lookups.get(id(program), prepare) if reads_code else prepare())
         for text in notices if len(notices) > 1 or not self._location.is_remote else ():  # not just what was sent
-            await reply("notice", text)
+            await self._notify_once(reply, text)
         return base
 
     async def _check_is_same(
@@ -274,12 +329,23 @@ class Session:
             await self._service.send_values(uploads)
             is_same = await self._has_params(run, earlier, uploads)
         if not is_same:
-            raise RunConflict(
-                f"run {run.run_id} already exists with {'a different flow' if changed is None else 'different params'}",
-                hint=f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run",
-            )
+            raise _conflict(run, "a different flow" if changed is None else "different params")
         if changed:
             await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
+
+    async def _check_common_params(self, run: RunView, program: Program, params: dict[str, Any], uploads: Path) -> None:
+        """Raise RunConflict if a run of another version of the flow has other values for the params that both share."""
+        check_same_executor(run, program.plan)
+        params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
+        earlier = {param.name: param for param in run.plan.root.params}
+        for param in program.plan.root.params:
+            old = earlier.get(param.name)
+            if old is None or old.type != param.type or old.secret or param.secret:
+                continue
+            value = params[param.name]
+            is_new_default = param.default not in (None, old.default) and value == json.loads(param.default or "")
+            if not is_new_default and value != run.params[param.name]:
+                raise _conflict(run, "different params")
 
     async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Path) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan
@@ -333,14 +399,20 @@ class Session:
             await reply("notice", "\n".join([f"warning: run {view.run_id} keeps its code", *lines]))
         return await self.submit(reply, Retry(view.run_id, path, force=force))
 
-    async def recover(self, reply: Reply, name: str) -> list[str]:
-        """Resume the interrupted runs of a flow, and return the ids of its unfinished ones, oldest first."""
+    async def recover(self, reply: Reply, program: Program) -> list[str]:
+        """Resume the interrupted runs of a flow, now and later. Return the ids of its unfinished ones, oldest first."""
+        name = program.plan.name
+        if program.schedules or program.is_deployed:
+            await self._warn_about_schedules(reply, program)
         run_ids = [run.run_id async for run in self._service.find(RunQuery(name=name, live=True))][::-1]
         for run_id in run_ids:
             try:
                 await self._resume(run_id)
             except UsageError as error:
+                self._warned.add(f"warning: {error}")  # so that `adopt_runs` does not repeat it
                 await reply("notice", f"warning: {error}")
+        if not self._location.is_remote:
+            self._resumed_flows.add(name)
         return run_ids
 
     async def summary(self, reply: Reply, run_id: str) -> RunSummary:
