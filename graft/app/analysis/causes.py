@@ -18,7 +18,7 @@ from graft.app.analysis.run_tree import RunTree, is_item
 from graft.app.analysis.step_details import describe_retry
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
-from graft.plan.calls import MAX_CAUSES, sending_command
+from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
@@ -143,6 +143,8 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
         if step.status == "uncertain":
             return  # resuming would not resolve it
         yield Cause("paused", f"the run was interrupted: continue it with `graft resume {run.run_id}`")
+    elif run.paused == MANUAL and run.reason.endswith(NEEDS_KEYS):
+        yield Cause("paused", f"the run was {run.reason}: {choose_keys_hint(run.run_id)}")
     elif run.paused == MANUAL and (run.is_left or step.status != "running"):
         verb = "resume" if run.is_left else "unpause"
         yield Cause("paused", f"the run was {run.reason}: continue it with `graft {verb} {run.run_id}`")
