@@ -87,6 +87,7 @@ EXPIRED: Final = "expired"
 BETWEEN_ITERATIONS: Final = "between two rounds"
 UNPLACEABLE: Final = "unplaceable: "  # followed by the missing resource
 HOSTS_FAIL: Final = "worker hosts cannot start on "  # followed by the member and the cause
+HOST_LOST: Final = "its worker host terminated: "  # prefix of an error's title; followed by the cause
 HOST_WAIT: Final = "waited for a private host for "  # followed by the duration
 PLACEABLE: Final = "a member can run it"
 APPROVAL: Final = "approval: "  # followed by the prompt

@@ -105,6 +105,7 @@ from graft.statuses import (
     EARLIER_GENERATION,
     FINAL,
     GAVE_UP,
+    HOST_LOST,
     LOST_MEMBER,
     NOT_READY,
     PARTLY_UNDONE,
@@ -520,7 +521,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     elif command.status == "cancelled" and s.scope_of(step).of == NONE:
         finish(s, step, "cancelled", STOPPED_OUTSIDE, error=command.error)
     elif command.status in ("lost", "cancelled"):  # only a user may abandon an undo
-        repeat(s, step, LOST_MEMBER, command.error)
+        repeat(s, step, _loss_reason(s, command.error), command.error)
     elif command.error is not None and jobs.is_unhandled_preemption(s, step, command.error):
         repeat(s, step, f"{PREEMPTED}: {command.error.title}"[:200], command.error)
     else:
@@ -603,6 +604,17 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
     _join_queue(s, step)
 
 
+def _is_host_loss(s: State, error: ErrorRecord) -> bool:
+    """Return whether an attempt was lost with its worker host, while its member kept running."""
+    return s.meta.rules >= 10 and error.type == LOST_MEMBER and error.title.startswith(HOST_LOST)
+
+
+def _loss_reason(s: State, error: ErrorRecord | None) -> str:
+    if error is not None and _is_host_loss(s, error):
+        return f"{LOST_MEMBER}: {error.title}"[:200]
+    return LOST_MEMBER
+
+
 def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[ErrorRecord, str]:
     """Return the error and the reason for parking a step that exceeded `max_lost`."""
     if error is not None and error.type == SHORTAGE:
@@ -611,6 +623,8 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
         return error, f"{step.lost} attempts were cut off before it happened"
     if error is not None and jobs.is_preemption(s, error):
         return error, f"its job was preempted {step.lost} times"
+    if error is not None and _is_host_loss(s, error):
+        return error, f"it was lost {step.lost} times; {error.title}"[:200]
     return LOST, f"it lost its member {step.lost} times"
 
 

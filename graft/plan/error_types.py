@@ -43,7 +43,7 @@ PLAIN: dict[str, str] = {
     "expression": "an expression could not be evaluated",
     "output_schema": "the result does not match `output` or `returns`",
     "too_large": "the result is larger than the limit",
-    "lost_member": "its member was lost too many times",
+    "lost_member": "its member or worker host was lost too many times",
     "shortage": "its member repeatedly ran out of file descriptors, processes, memory or disk space",
     UNPLACEABLE_ERROR: "its required `affinity` can no longer be met",
     "rejected": "a user rejected it, or its `concurrency` limit was reached",

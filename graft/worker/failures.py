@@ -6,6 +6,7 @@ from graft.plan import ErrorRecord
 
 DETAIL_CHARS = 4000
 TITLE_CHARS = 500
+YIELD_VARIABLE = "GRAFT_FLOW_YIELD_SECONDS"
 
 
 class StepFailure(Exception):
@@ -60,6 +61,12 @@ def shorten(text: str, limit: int) -> str:
         return text
     head = limit // 3
     return f"{text[:head]}\n… {len(text) - limit} characters omitted …\n{text[head - limit :]}"
+
+
+def describe_stuck_flow(limit_seconds: float, stack: str) -> tuple[str, str]:
+    """Return the title and the detail of the error for an async flow's function that has exceeded its time limit."""
+    hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"
+    return f"the flow ran for {limit_seconds:g} s without awaiting a step", f"{stack}\n{hint}".lstrip("\n")
 
 
 def render_seconds(milliseconds: int) -> str:

@@ -10,12 +10,12 @@ from typing import Final
 import trio
 
 from graft.api.runs import RunView, StepView
-from graft.statuses import MAY_STILL_RUN
+from graft.statuses import HOST_LOST, MAY_STILL_RUN
 from tests.chaos.evidence import read_evidence
 from tests.chaos.fleet import Fleet
 from tests.support.forking import graft_command
 
-LOST: Final = "it lost its member"  # exceeded `max_lost`, which is expected under faults
+LOST: Final = ("it lost its member", HOST_LOST)  # exceeded `max_lost`, which is expected under faults
 FAULTS: Final = ("gave up", "internal")  # must never occur in this workload
 
 
@@ -30,7 +30,7 @@ async def attend(fleet: Fleet, evidence_file: Path, run: RunView) -> None:
         key = f"{run.run_id}:{step.path}"
         did = any(execution.key == key and execution.did is not None for execution in read_evidence(evidence_file))
         await command(fleet, "resolve", f"{run.run_id}/{step.path}", "--did" if did else "--did-not")
-    elif LOST in waiting or MAY_STILL_RUN in waiting:  # an undo: a member that lost its disk confirms nothing
+    elif any(text in waiting for text in (*LOST, MAY_STILL_RUN)):  # an undo: a lost disk confirms nothing
         await command(fleet, "retry", run.run_id)
     else:  # a full disk pauses runs, and other runs wait for their concurrency keys
         assert not any(fault in waiting for fault in FAULTS), f"{run.run_id} waits for a person: {waiting}"

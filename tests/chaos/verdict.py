@@ -47,7 +47,7 @@ async def judge(load: Load) -> Counter[str]:
         reads=load.reads,
         executions=len(evidence),
         **Counter(f"orders {status}" for status in orders.values()),
-        lost=sum(event.reason == LOST_MEMBER for events in histories.values() for event in events),
+        lost=sum(event.reason.startswith(LOST_MEMBER) for events in histories.values() for event in events),
         doubts=sum(event.what == "uncertain" for events in histories.values() for event in events),
         undos=sum(execution.undoes != "" for execution in evidence),
     )

@@ -26,6 +26,7 @@ from trio.testing import MockClock
 from graft.errors import AbsentValue
 from graft.plan import DeclaredSecret, ForEach
 from graft.plan.actions import HttpAction, PythonAction, RunAction
+from graft.statuses import HOST_LOST
 from graft.worker import HostedWorker, HostSettings, Outcome, WorkerSettings, open_hosted_worker
 from graft.worker.hosts.process import ACCEPT_SECONDS, MAX_UNSENT
 from tests.support.attempts import Bench, Pending, const, for_release
@@ -180,7 +181,7 @@ async def holding_the_gil(bench: Bench) -> AsyncIterator[Pending]:
 
 def reason(outcome: Outcome) -> str:
     assert outcome.error is not None
-    return outcome.error.detail
+    return outcome.error.title.removeprefix(HOST_LOST).partition(";")[0]
 
 
 # Steps that break their host
@@ -194,7 +195,7 @@ async def test_a_killed_host_loses_its_attempts_and_only_those(tmp_path: Path) -
         os.kill(victim, signal.SIGKILL)
         await until(lambda: bench.settled)
         ((assignment, outcome),) = bench.settled
-        assert (outcome.status, reason(outcome)) == ("lost", "it was killed by signal 9")
+        assert (outcome.status, reason(outcome)) == ("lost", "it was killed by SIGKILL")
         await until(lambda: len(hosted(bench).host_pids) == 2)
         assert victim not in hosted(bench).host_pids
         other = second if assignment is first.assignment else first

@@ -454,6 +454,8 @@ def _queued_again(event: EventView, member: str) -> Iterator[Cause]:
     if event.reason == LOST_MEMBER:
         where = f"its member {member}" if member else "the process that ran it"
         yield Cause("lost", f"an attempt was lost with {where}", at=event.at)
+    elif event.reason.startswith(f"{LOST_MEMBER}: "):
+        yield Cause("lost", f"an attempt was lost when {event.reason.partition(': ')[2]}", at=event.at)
     elif event.reason.startswith(f"{PREEMPTED}: "):
         yield Cause("lost", f"an attempt was restarted after {event.reason}", at=event.at)
     elif event.reason.startswith(("retried by ", "resolved by ")):

@@ -32,6 +32,7 @@ from graft.executors.jobs.stores import open_store
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 from graft.platform.limits import kernel_kills
 from graft.platform.processes import signal_name
+from graft.statuses import HOST_LOST
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts import wire
 from graft.worker.hosts.pool import HostedWorker
@@ -47,7 +48,7 @@ SEND_FRACTION: Final = 0.01  # of the elapsed time, so that long jobs do not sto
 SIGNAL_SECONDS: Final = 0.5  # an engine may signal the step before the runner
 KILLED: Final = "signal.SIGKILL"
 CHILD_KILLED: Final = f"exit.{128 + signal.SIGKILL}"  # as a shell reports it, but a step may also choose this code
-_HOST_EXIT: Final = re.compile(r"it exited with (\d+)|it was killed by signal (\d+)")
+_HOST_EXIT: Final = re.compile(r"it exited with (\d+)|it was killed by (SIG\w+)")
 
 
 class _Exit(Exception):
@@ -237,7 +238,7 @@ def _terminated(number: int) -> _Exit:
 
 def _explain_crash(outcome: Outcome) -> Outcome:
     """Blame the step for the exit of its host, since nothing else runs there."""
-    if outcome.error is None or (match := _HOST_EXIT.fullmatch(outcome.error.detail)) is None:
+    if outcome.error is None or (match := _HOST_EXIT.match(outcome.error.title.removeprefix(HOST_LOST))) is None:
         return outcome
-    error_type = f"exit.{match[1]}" if match[1] else f"signal.{signal_name(int(match[2]))}"
+    error_type = f"exit.{match[1]}" if match[1] else f"signal.{match[2]}"
     return failure(error_type, f"the step's process ended before the function returned: {match[0]}")

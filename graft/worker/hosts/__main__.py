@@ -14,6 +14,7 @@ import sys
 
 from graft.platform.privileges import enforce_permissions
 from graft.security.keys.file_keys import grant_file_key
+from graft.worker.hosts import flow_table
 from graft.worker.hosts.wire import FROM_MEMBER, FrameReader, Hello, MemberMessage
 from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.stop_signals import STOP_SIGNALS, record_signal
@@ -50,6 +51,8 @@ def install_signal_handlers() -> None:
 def main() -> None:
     install_signal_handlers()
     channel = take_channel()
+    for fd in socket.recv_fds(channel, 1, 1)[1]:  # it arrives with one byte, ahead of the messages
+        flow_table.attach(fd)
     frames = FrameReader(FROM_MEMBER)
     hello, pending = read_hello(channel, frames)
     grant_file_key(hello.settings.log_dir, hello.file_key)

@@ -9,6 +9,9 @@ private      the attempts of one run at a time      up to `hosts` at once, and m
 exclusive    one attempt at a time                  one for each attempt
 ===========  =====================================  ==================================================================
 
+The functions of async flows have general and shared hosts of their own (`HostKey.runs_flows`). A function that freezes
+or crashes its host then loses only what a replay restores, and no task's work.
+
 A process has one working directory and one module of each name, which is why a bundled run needs a private or a shared
 host. A working directory per thread (`unshare(CLONE_FS)`) was rejected: it covers neither coroutines, thread pools nor
 `sys.modules`.
@@ -49,7 +52,12 @@ class HostKey(NamedTuple):
     namespace: str = DEFAULT_NAMESPACE  # determines the user and the configured variables
     environment: CallerEnvironment | None = None  # the interpreter and variables; None for the configured ones
     code: str = ""  # identifies the code whose modules stay imported
-    is_quarantine: bool = False  # private hosts for the runs that were in a shared host which kept crashing
+    runs_flows: bool = False  # it serves the functions and inline steps of async flows, and nothing else
+    quarantined_from: Sharing | None = None  # set for the private hosts of runs that were in hosts which kept crashing
+
+    @property
+    def is_quarantine(self) -> bool:
+        return self.quarantined_from is not None
 
 
 class HostGroup:
@@ -58,11 +66,13 @@ class HostGroup:
     def __init__(self, key: HostKey, settings: HostSettings, user: HostUser | None) -> None:
         self.key, self.user = key, user
         self.is_dedicated = key.sharing in ("private", "exclusive")  # a host has one tenant at a time
+        # The one step of an exclusive host or a job reports the failure of its process itself.
+        self.reports_failures = key.sharing != "exclusive" and not settings.worker.is_job
         self.width = settings.hosts if key.environment is None or key.sharing == "shared" else 1
         worker = settings.worker
         if key.sharing == "shared":  # a further host would import everything again, so one gets the threads of all
             worker = evolve(worker, threads=worker.threads * self.width)
-        if key.sharing == "shared" or key.is_quarantine:
+        if "shared" in (key.sharing, key.quarantined_from):
             worker = evolve(worker, is_read_only=True)
         if key.sharing != "general":
             worker = evolve(worker, serves_one_run=True, is_isolated=key.sharing == "exclusive")
@@ -78,6 +88,7 @@ class HostGroup:
         self.failed_starts = 0  # since a host last became ready
         self.start_error = ""
         self.freed_at = 0.0  # when waiting for a private host was last quicker than starting one
+        self.grows_after = 0.0  # no private host is added until then, because the machine is short of CPU
         self._unserved = 0  # waiting tenants that found no host
         self._coroutines: dict[tuple[int, int], int | None] = {}  # the PID of each scope's latest host, oldest first
 
@@ -124,7 +135,8 @@ class HostGroup:
             return max(0, self.unsettled - size)
         if self.key.sharing == "private":
             target = max(self.minimum, min(self.width, self.unsettled))
-            if self.waiting and self._unserved and now >= self.freed_at + GROW_SECONDS:  # short steps take turns
+            may_grow = now >= max(self.freed_at + GROW_SECONDS, self.grows_after)  # short steps take turns
+            if self.waiting and self._unserved and may_grow:
                 running = size - self._starting() - self.backing_off
                 target = max(target, min(self._max_private, running + min(self.width, self._unserved)))
             return max(0, target - size)

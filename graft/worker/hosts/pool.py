@@ -8,7 +8,8 @@ it is replaced. Hosts stop their attempts when the lease expires. The process su
 descendants `lease_grace_ms` later, or when the member dies.
 
 An unresponsive host gets no new attempts and a temporary replacement. It is killed only if one of its attempts must
-stop: that attempt settles as cancelled or timed out, and the others as lost.
+stop, or an async flow has frozen it (`flow_table`). That attempt settles as cancelled, timed out or failed, and the
+others as lost (`losses`).
 
 Hosts that fail to start are retried indefinitely, but attempts do not wait for that: see `HostedWorker.failure`.
 """
@@ -16,6 +17,7 @@ Hosts that fail to start are retried indefinitely, but attempts do not wait for 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import sys
 import time
@@ -33,14 +35,15 @@ from graft.ids import HOOK_MARK, StepKey
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
+from graft.plan.calls import needs_coroutine
 from graft.platform.clocks import boottime
 from graft.statuses import HOST_WAIT
 from graft.worker.assignment import Assignment, Outcome, Settle
-from graft.worker.failures import render_seconds
-from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
+from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts.caller import CallerEnvironment
 from graft.worker.hosts.environment import HostUser, host_environment, resolve_user, with_graft_on_path
 from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostGroup, HostKey, Sharing
+from graft.worker.hosts.losses import Suspects, describe_runs, lease_outcome, outcome_without_host, run_ids
 from graft.worker.hosts.run_directory import needs_new_host
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
@@ -49,6 +52,8 @@ from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported with the first one
     from graft.worker.hosts.process import HostedAttempt, HostProcess
+
+log = logging.getLogger("graft.hosts")
 
 COMMAND = (sys.executable, "-u", "-P", "-m", "graft.worker.hosts")
 BUSY_PING_SECONDS = 0.1
@@ -62,9 +67,10 @@ STOP_SLACK_SECONDS = 2.0  # added to the grace period before a hung host is kill
 IDLE_SECONDS = 60.0  # before an unused host exits
 LINGER_SECONDS = 1.0  # the same for a command's hosts once its runs have finished: time to start its next run
 QUEUED_SECONDS = 1.0  # a longer wait for a private host is reported
+STARVED_SECONDS = 0.05  # if the member's timers are this late, it is short of CPU
+GROWTH_PAUSE_SECONDS = 2.0  # after a private host was freed while the member was short of CPU
 MAX_SWITCHES = 1000  # between tenants; bounds what unloaded modules leak in a host
-QUARANTINE_CRASHES = 2  # of shared hosts, after which a step gets a private one, so that only the culprit fails again
-MAX_SUSPECTS = 10_000
+REPORT_SECONDS = 10.0  # a host that is unresponsive for this long is reported; an import often blocks it for less
 MAX_ENVIRONMENTS = 8  # beyond this, commands with the same flow and identical environments share hosts
 
 
@@ -98,16 +104,18 @@ class HostedWorker:
     ) -> None:
         self.settings = settings
         self._supervisor, self._user, self._caller, self._defers = guardians, user, caller, defers
+        self._is_on_demand = on_demand
         self._logs = LogStore(settings.worker.log_dir)
         self._grace_seconds = settings.worker.stop_grace_ms / 1000
         self._attempts: dict[tuple[StepKey, int], tuple[HostGroup, HostedAttempt]] = {}
         self._groups: dict[HostKey, HostGroup] = {}
-        self._crashes: dict[StepKey, int] = {}  # of the shared hosts that each recent step was in, oldest first
+        self._suspects = Suspects()
         self._lease: float | None = None
         self._slots: int | None = None  # None uses the configured limit
         self._last_error: str | None = None
         self._busy = trio.Event()
         self._work = trio.Event()  # an attempt was queued, or a host has capacity
+        self._is_starved = False  # the latest round of pings was late
         self._closing = False
         self._trio_token = trio.lowlevel.current_trio_token()
         self._tasks = trio.CancelScope(shield=True)
@@ -160,9 +168,7 @@ class HostedWorker:
         identity = (attempt.assignment.key, attempt.assignment.token)
         if self._closing or identity in self._attempts:
             return
-        if key.sharing == "shared" and self._crashes.get(attempt.assignment.key, 0) >= QUARANTINE_CRASHES:
-            key = key._replace(sharing="private", is_quarantine=True)
-        group = self._group_for(key, attempt.assignment.run_id)
+        group = self._group_for(self._separate(key, attempt.assignment), attempt.assignment.run_id)
         self._attempts[identity] = group, attempt
         group.unsettled += 1
         if not group.waiting:
@@ -213,7 +219,7 @@ class HostedWorker:
         return len(self._attempts)
 
     def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
-        """Return the latest progress of each attempt of a run, which may be that it waits for a private host."""
+        """Return the latest progress of each attempt of a run, which may be that it waits for a host."""
         notes = ((key, _progress(attempt)) for (key, _), (_, attempt) in self._attempts.items() if key[0] == run_no)
         return [(key, note) for key, note in notes if note is not None]
 
@@ -239,6 +245,22 @@ class HostedWorker:
             host.stop(grace_ms)
 
     # Dispatch
+
+    def _separate(self, key: HostKey, assignment: Assignment) -> HostKey:
+        """Return the key that keeps an attempt away from the work of other runs that it could harm."""
+        if key.sharing not in ("general", "shared"):
+            return key
+        is_python = isinstance(assignment.node.action, PythonAction)
+        if (is_python or key.sharing == "shared") and self._suspects.is_quarantined(assignment.key):
+            return key._replace(sharing="private", quarantined_from=key.sharing)
+        # Outside a server, a general host serves one command, for which a second one is not worth its start.
+        if needs_coroutine(assignment.node) and (key.sharing == "shared" or not self._is_on_demand):
+            return key._replace(runs_flows=True)
+        return key
+
+    def _task_group(self, group: HostGroup) -> HostGroup:
+        """Return the group that runs the tasks of a group's async flows, if there is one, or else the group itself."""
+        return self._groups.get(group.key._replace(runs_flows=False), group) if group.key.runs_flows else group
 
     def _group_for(self, key: HostKey, run_id: str) -> HostGroup:
         run_id = run_id.partition(HOOK_MARK)[0]
@@ -353,6 +375,9 @@ class HostedWorker:
         now = trio.current_time()
         if not host.attempts and now < host.used_at + GROW_SECONDS:
             group.freed_at = now
+        # More hosts would take yet more CPU from the member. If no host is freed, their runs may wait for queued ones.
+        if not host.attempts and self._is_starved:
+            group.grows_after = now + GROWTH_PAUSE_SECONDS
         host.used_at = now
         if needs_new_host(outcome) and group.key.sharing != "general":
             host.retire()
@@ -469,15 +494,20 @@ class HostedWorker:
 
     def _settle_lost(self, group: HostGroup, host: HostProcess) -> None:
         """Settle the attempts of a host that has exited."""
-        attempts, now = list(host.attempts.values()), trio.current_time()
+        attempts = list(host.attempts.values())
         host.attempts.clear()
+        runs = run_ids(attempts)
+        is_leased = self._is_leased()
+        # Without a lease, the host was killed by its own supervisor.
+        if attempts and is_leased and group.reports_failures and not self._closing:
+            log.warning(
+                "worker host %s terminated with steps of %s: %s", host.pid, describe_runs(runs), host.down_reason
+            )
+            self._suspects.add_crash(attempts, None if host.freeze is None else host.freeze.attempt)
+        now = trio.current_time()
         for attempt in attempts:
-            if group.key.sharing == "shared" and self._is_leased():
-                self._crashes[attempt.assignment.key] = self._crashes.pop(attempt.assignment.key, 0) + 1
-                if len(self._crashes) > MAX_SUSPECTS:
-                    del self._crashes[next(iter(self._crashes))]
             attempt.has_lost_host = True
-            self._settle(attempt, _outcome_without_host(attempt, now, host.down_reason or ""))
+            self._settle(attempt, outcome_without_host(attempt, host, runs, now, is_leased))
 
     async def _start_host(self, group: HostGroup) -> HostProcess:
         from graft.usercode.importer import is_flow_directory
@@ -507,12 +537,15 @@ class HostedWorker:
 
     async def _supervise(self) -> None:
         while True:
+            started_at = trio.current_time()
             for group in list(self._groups.values()):
                 self._check_hosts(group, trio.current_time())
                 self._check_waiting(group, trio.current_time())
             if self._attempts:
                 await trio.sleep(BUSY_PING_SECONDS)
+                self._is_starved = trio.current_time() > started_at + BUSY_PING_SECONDS + STARVED_SECONDS
             else:
+                self._is_starved = False
                 self._busy = trio.Event()
                 with trio.move_on_after(IDLE_PING_SECONDS if self._groups else float("inf")):
                     await self._busy.wait()
@@ -522,14 +555,19 @@ class HostedWorker:
         is_finished = group.key.environment is not None and not group.runs and group.key.sharing != "shared"
         idle_seconds = LINGER_SECONDS if is_finished else IDLE_SECONDS
         hosts = [host for host in group.hosts if not host.is_retiring]
+        # The coroutines of async flows stay cached while their tasks run.
+        is_needed = group.waiting or (group.key.runs_flows and self._task_group(group).unsettled)
         for host in hosts[group.minimum :]:
-            if host.ready.is_set() and not (host.attempts or group.waiting) and now > host.used_at + idle_seconds:
+            if host.ready.is_set() and not (host.attempts or is_needed) and now > host.used_at + idle_seconds:
                 host.retire()
         slack = self._grace_seconds + STOP_SLACK_SECONDS
         for host in group.hosts:
             host.ping(now)
+            if group.reports_failures:
+                _report_hang(host, now)
             if host.is_hung(now, self.settings.hang_seconds):
                 host.reclaim()
+                host.check_flows(now)
                 if host.mark_missed_heartbeats(now, slack) or _has_overdue(host, now):
                     host.mark_down("it hung, and one of its attempts had to stop")
                 elif (host.is_retiring or group.is_dedicated) and not host.attempts and host.is_hung(now, slack):
@@ -545,12 +583,13 @@ class HostedWorker:
             interpreter = COMMAND[0] if caller is None else os.fsdecode(caller.interpreter)
             user = "" if group.user is None else f" as the user {group.user.variables['USER']}"
             title = f"no worker host can be started with the interpreter {interpreter!r}{user}: {cause}"
+            may_defer = self._defers and self._task_group(group).minimum
             for attempt in group.take_waiting():
                 error = ErrorRecord("shortage", title, "", attempt.assignment.path, attempt.assignment.attempt)
-                self._settle(attempt, Outcome("deferred" if self._defers and group.minimum else "failed", error=error))
+                self._settle(attempt, Outcome("deferred" if may_defer else "failed", error=error))
         for attempt in () if self._is_leased() else group.take_waiting():
             reason = "the member's lease expired before the step started"
-            self._settle(attempt, _lost_outcome(attempt.assignment, reason))
+            self._settle(attempt, lease_outcome(attempt.assignment, reason))
         self._wake(group)
 
 
@@ -565,7 +604,22 @@ def _record_heartbeat(attempt: HostedAttempt, progress: ProgressNote) -> None:
         attempt.observer.beat(progress.text)
 
 
+def _report_hang(host: HostProcess, now: float) -> None:
+    """Log that a host with attempts has been unresponsive for long, and that it has recovered."""
+    is_hung = host.is_hung(now, REPORT_SECONDS)
+    if is_hung and host.attempts and not host.is_reported_hung:
+        host.is_reported_hung = True
+        runs = describe_runs(run_ids(list(host.attempts.values())))
+        log.warning("worker host %s has been unresponsive for %g s, with steps of %s", host.pid, REPORT_SECONDS, runs)
+    elif host.is_reported_hung and not is_hung:
+        host.is_reported_hung = False
+        log.info("worker host %s responds again", host.pid)
+
+
 def _progress(attempt: HostedAttempt) -> ProgressNote | None:
+    if attempt.host is not None and attempt.host.is_reported_hung:
+        seconds = attempt.host.hung_seconds(trio.current_time())
+        return ProgressNote(f"its worker host has been unresponsive for {seconds:.0f} s", time.time_ns() // 1_000_000)
     if attempt.queued_at is None or (seconds := trio.current_time() - attempt.queued_at) < QUEUED_SECONDS:
         return attempt.progress
     return ProgressNote(f"{HOST_WAIT}{seconds:.1f} s", time.time_ns() // 1_000_000)
@@ -573,27 +627,6 @@ def _progress(attempt: HostedAttempt) -> ProgressNote | None:
 
 def _has_overdue(host: HostProcess, now: float) -> bool:
     return any(attempt.give_up_at < now for attempt in host.attempts.values())
-
-
-def _lost_outcome(assignment: Assignment, reason: str) -> Outcome:
-    error = ErrorRecord("lost_member", "the worker host running the step terminated", reason, assignment.path)
-    return Outcome("lost", error=error)
-
-
-def _outcome_without_host(attempt: HostedAttempt, now: float, reason: str) -> Outcome:
-    assignment = attempt.assignment
-    if attempt.cancelled:
-        return Outcome("cancelled")
-    if attempt.missed_heartbeat:
-        title, detail = describe_missed_heartbeat((assignment.node.heartbeat_ms or 0) / 1000, attempt.progress)
-        return Outcome(
-            "timed_out",
-            error=ErrorRecord("heartbeat", title, f"{detail}\n{reason}", assignment.path, assignment.attempt),
-        )
-    if attempt.overdue_at <= now:
-        title = f"timed out after {render_seconds(assignment.node.timeout_ms or 0)}"
-        return Outcome("timed_out", error=ErrorRecord("timeout", title, reason, assignment.path, assignment.attempt))
-    return _lost_outcome(assignment, reason)
 
 
 @contextlib.asynccontextmanager

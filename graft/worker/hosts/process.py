@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import socket
 import sys
 import time
@@ -19,13 +20,16 @@ from typing import Any, NamedTuple, Protocol
 import attrs
 import trio
 
+from graft.namespaces import unqualified
 from graft.plan import Node
+from graft.plan.calls import needs_coroutine
 from graft.plan.codec import encode_node
-from graft.platform.processes import processes
+from graft.platform.processes import processes, signal_name
 from graft.security.keys.file_keys import file_key
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
+from graft.worker.hosts.flow_table import FlowTable, RunningFlow
 from graft.worker.inputs import names_read
 from graft.worker.processes import process_table
 from graft.worker.processes.supervisor_client import SupervisedProcess, SupervisorClient, SupervisorLost
@@ -37,6 +41,7 @@ MAX_READS = 32  # maximum reads without yielding
 ACCEPT_SECONDS = 1.0  # a host must not start an attempt that it reads later than this
 MAX_CACHED_NODES = 4096  # per host
 STATUS_SECONDS = 1.0  # time to wait for the exit status after the socket closes
+STACK_SECONDS = 2.0  # time for a frozen host to write the stack of a flow
 CLOSE_SECONDS = 5.0  # time for a killed host to exit
 LEFTOVER_SECONDS = 2.0  # time for its supervisor to kill its processes
 
@@ -88,6 +93,14 @@ class HostedAttempt:
         return limit is not None and now > max(self.heartbeat_at, pinged_at) + limit / 1000 + slack
 
 
+class Freeze(NamedTuple):
+    """An attempt whose flow has held the GIL beyond its time limit. `stack` is filled when the host is terminated."""
+
+    attempt: HostedAttempt
+    flow: RunningFlow
+    stack: list[tuple[str, int, str]]
+
+
 class _DefinedNode(NamedTuple):
     node_id: int
     node: Node  # kept alive, so that its `id()` stays unique
@@ -97,8 +110,11 @@ class _DefinedNode(NamedTuple):
 class HostProcess:
     """A connection to one host. `down_reason` is set once it is unusable."""
 
-    def __init__(self, channel: socket.socket, process: SupervisedProcess) -> None:
+    def __init__(self, channel: socket.socket, process: SupervisedProcess, flows: FlowTable | None = None) -> None:
         self.process = process
+        self.freeze: Freeze | None = None  # set if that is why it is down
+        self.is_reported_hung = False  # the log says that it does not respond
+        self._flows = flows
         self.attempts: dict[int, HostedAttempt] = {}
         self.ready = trio.Event()
         self.finished = trio.Event()  # it has exited or must be killed
@@ -132,6 +148,11 @@ class HostProcess:
     def pid(self) -> int | None:
         return self.process.pid
 
+    @property
+    def was_killed(self) -> bool:
+        """True if something other than the member has sent it SIGKILL."""
+        return self.exit_status == -signal.SIGKILL
+
     def is_responsive(self, now: float, hang_seconds: float) -> bool:
         """Return whether the host is ready, responsive and not retiring."""
         return (
@@ -145,6 +166,22 @@ class HostProcess:
     def is_hung(self, now: float, seconds: float) -> bool:
         """Return whether a ping has been outstanding for `seconds`."""
         return self._pinged_at is not None and now - self._pinged_at >= seconds
+
+    def hung_seconds(self, now: float) -> float:
+        """Return for how long a ping has been outstanding."""
+        return 0.0 if self._pinged_at is None else now - self._pinged_at
+
+    def check_flows(self, now: float) -> None:
+        """Mark a hung host as down if an async flow's function has frozen it for longer than its time limit."""
+        if self._flows is None or self.pid is None or self.down_reason is not None:
+            return
+        if (flow := self._flows.find_frozen(self.pid, self.hung_seconds(now))) is None:
+            return
+        for attempt in self.attempts.values():
+            assignment = attempt.assignment
+            if (assignment.key, assignment.token) == (flow.key, flow.token) and needs_coroutine(assignment.node):
+                self.freeze = Freeze(attempt, flow, [])
+                self.mark_down(f"it was frozen by the flow of the run {unqualified(assignment.run_id)}")
 
     def mark_missed_heartbeats(self, now: float, slack: float) -> bool:
         """Mark the attempts that missed a heartbeat while the host was unresponsive, and return whether any did."""
@@ -283,7 +320,7 @@ class HostProcess:
             self.mark_down("its process supervisor died")
         else:
             self.exit_status = status if self.down_reason is None else None
-            self.mark_down(f"it was killed by signal {-status}" if status < 0 else f"it exited with {status}")
+            self.mark_down(f"it was killed by {signal_name(-status)}" if status < 0 else f"it exited with {status}")
 
     async def _write(self) -> None:
         while True:
@@ -385,13 +422,25 @@ class HostProcess:
 
     async def terminate(self) -> None:
         """Kill the host and its processes, and wait a bounded time for them to exit."""
-        self._channel.close()
         with trio.CancelScope(shield=True):
+            if self._flows is not None:
+                await self._close_flows(self._flows)
+            self._channel.close()
             with trio.move_on_after(CLOSE_SECONDS):
                 await self.process.close()
             self.process.kill()
             await trio.to_thread.run_sync(wait_until_gone, self.process.tag, LEFTOVER_SECONDS)
         self.gone.set()
+
+    async def _close_flows(self, flows: FlowTable) -> None:
+        """Close the table of flows, after reading the stack of one that has frozen the host."""
+        self._flows = None
+        if self.freeze is not None:
+            flows.request_stack(self.freeze.flow)
+            with trio.move_on_after(STACK_SECONDS), contextlib.suppress(SupervisorLost):
+                await self.process.wait()
+            self.freeze.stack.extend(flows.read_stack())
+        flows.close()
 
 
 def wait_until_gone(tag: str, seconds: float) -> bool:
@@ -432,15 +481,16 @@ async def start_host(
     Raises SpawnFailed, SupervisorLost or OSError.
     """
     ours, theirs = socket.socketpair()
-    try:
-        with theirs, _output(is_silent) as output:
+    with contextlib.ExitStack() as on_failure, theirs:
+        on_failure.enter_context(ours)
+        flows = on_failure.enter_context(contextlib.closing(FlowTable()))
+        socket.send_fds(ours, [b"\0"], [flows.file.fileno()])
+        with _output(is_silent) as output:
             files = (theirs.fileno(), output.fileno(), output.fileno())
             process = await supervisor.spawn(command, environment, directory, files)
-    except BaseException:
-        ours.close()
-        raise
+        on_failure.pop_all()
     ours.setblocking(False)
-    host = HostProcess(ours, process)
+    host = HostProcess(ours, process, flows)
     host.send(hello)
     return host
 

@@ -39,8 +39,9 @@ from graft.values import CodecError, Decoder, Encoder
 from graft.values.encoding import Substitute
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import NO_LOG
-from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.failures import YIELD_VARIABLE, AttemptLost, StepFailure, describe_stuck_flow
 from graft.worker.files.artifacts import storage_failure
+from graft.worker.hosts import flow_table
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
 from graft.worker.python import import_context
 from graft.worker.python.closures import closure_function
@@ -62,7 +63,6 @@ MAX_IDLE_SECONDS: Final = 300.0  # a coroutine that has not run for this long is
 PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of its journal
 MAX_RUNNING: Final = 64  # coroutines that run at the same time
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
-YIELD_VARIABLE: Final = "GRAFT_FLOW_YIELD_SECONDS"
 CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
 REPLACED: Final = "the flow's coroutine was replaced"
 TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
@@ -370,20 +370,33 @@ async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, wo
 async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
     """Run the coroutine, and stop it if it does not yield."""
     limit = yield_seconds()
+
+    def run() -> Any:
+        # If the function holds the GIL, the loop below cannot run, and the member enforces the limit instead.
+        with flow_table.running(attempt.assignment.key, attempt.assignment.token, limit):
+            return work()
+
     async with hosts.running:
         if host.thread.is_stopped:
             raise AttemptLost("lost_member", REPLACED)
         try:
-            call = ThreadCall(host.thread, work)
+            call = ThreadCall(host.thread, run)
         except RuntimeError as error:
             hosts.evict(0)
             raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
+        was_overdue = False
         while not call.done.is_set():
+            polled_at = time.monotonic()
             with trio.move_on_after(limit / 10):
                 await call.done.wait()
             since = host.execution.busy_since
-            if since is not None and time.monotonic() - since > limit and not host.step.is_debugged:
+            now = time.monotonic()
+            is_overdue = since is not None and now - since > limit and not host.step.is_debugged
+            # If this loop was frozen too, a task may have held the GIL, so the function gets a chance to finish.
+            was_frozen = now - polled_at > limit / 2
+            if is_overdue and (was_overdue or not was_frozen):
                 raise _interrupt(attempt, host, limit)
+            was_overdue = is_overdue
     return call.result()
 
 
@@ -392,9 +405,9 @@ def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFai
     stack = "" if frame is None else format_stack(list(traceback.walk_stack(frame))[::-1], attempt.assignment.base)
     host.execution.abort(Stuck())
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(host.thread_id), ctypes.py_object(Stuck))
-    hint = f"move long or blocking work into a task, or raise the limit with {YIELD_VARIABLE}"
-    hint += "; steps start only once every branch waits, so do not poll them with `asyncio.sleep(0)`"
-    return StepFailure("replay", f"the flow ran for {limit:g} s without awaiting a step", f"{stack}\n{hint}")
+    title, detail = describe_stuck_flow(limit, stack)
+    detail += "; steps start only once every branch waits, so do not poll them with `asyncio.sleep(0)`"
+    return StepFailure("replay", title, detail)
 
 
 async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:

@@ -136,13 +136,17 @@ def format_frames(traceback: TracebackType | None, base: Path) -> str:
 
 def format_stack(frames: list[tuple[FrameType, int]], base: Path) -> str:
     """Format frames with their line numbers like `format_frames`."""
-    codes = ((frame.f_code, line_number) for frame, line_number in frames)
-    rows = [(code.co_filename, line, code.co_name, _is_user_code(code.co_filename)) for code, line in codes]
+    return format_locations([(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in frames], base)
+
+
+def format_locations(locations: list[tuple[str, int, str]], base: Path, *, with_source: bool = True) -> str:
+    """Format the file, line number and function of each frame like `format_frames`."""
+    rows = [(file, line, name, _is_user_code(file)) for file, line, name in locations]
     shown = [row for index, row in enumerate(rows) if row[3] or (index == len(rows) - 1 and not _is_graft_code(row[0]))]
     lines = []
     for file, line_number, name, _ in shown[-MAX_FRAMES:]:
         lines.append(f"{_relative_path(file, base)}:{line_number} in {name}")
-        if source := linecache.getline(file, line_number).strip():
+        if with_source and (source := linecache.getline(file, line_number).strip()):
             lines.append(f"    {source}")
     return "\n".join(lines)
 

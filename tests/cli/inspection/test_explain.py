@@ -190,6 +190,14 @@ def test_skip_causes() -> None:
 # Retries
 
 
+def test_a_lost_host_is_not_blamed_on_its_member() -> None:
+    history = History()
+    reason = "lost_member: its worker host terminated: it was killed by SIGKILL"
+    events = [history.event("a", "running", "on graft-1"), history.event("a", "queued", reason, 0)]
+    texts = [text for _, text in explain_step(run_of(plan_of(task("a")), step("a")), "a", *events)]
+    assert texts == ["an attempt was lost when its worker host terminated: it was killed by SIGKILL"]
+
+
 def test_each_attempt_after_the_first_has_a_reason() -> None:
     history = History()
     events = [
