@@ -9,8 +9,9 @@ import pytest
 
 from graft.engine.commands import AttemptSettled, MemberDown, RegisterMember, StartRun
 from graft.engine.records import ClusterConfig
-from graft.plan import Node, Retry
+from graft.plan import ErrorRecord, Node, Retry
 from graft.plan.actions import RunAction
+from graft.statuses import HOST_LOST
 from tests.support.engines import EngineHarness, flow, task
 
 
@@ -115,6 +116,20 @@ def test_a_step_that_brings_its_members_down_is_parked() -> None:
         driven.register(name)
     assert driven.attempts == {}
     assert reason(driven, "x").startswith("gave up")
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [(9, "it lost its member 2 times"), (10, "it was lost 2 times; its worker host terminated: it exited with 3")],
+)
+def test_a_step_that_brings_its_host_down_is_parked(rules: int, expected: str) -> None:
+    driven = EngineHarness()
+    driven.register(rules=rules)
+    driven.start(flow(task("x", retry=Retry(max_lost=1))))
+    for _ in range(2):
+        (key,) = driven.attempts
+        driven.settle(key, "lost", ErrorRecord("lost_member", f"{HOST_LOST}it exited with 3"))
+    assert reason(driven, "x") == f"gave up: {expected}"
 
 
 def test_cancelled_attempt_finishes_when_member_goes_down() -> None:
