@@ -51,7 +51,7 @@ Runs count their tolerated failures. A trigger forgets the firings with the most
 A step whose timeout is zero expires at once. A wait that expires takes a signal that was held back for it. A wait that
 is not in the run's plan has its signal checked by a decision.
 A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
-A restart records what it leaves behind, so that this can expire.
+A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
 """
 
 FAIR_RULES: Final = 3
