@@ -199,6 +199,9 @@ class Execution(steps.StepLoop):
                 return Report("suspended", self._suspension(limit))
             except GraftError as error:
                 self._fatal = error
+        # Only the warnings of the last activation appear in the run's summary.
+        if failure := self._describe_failed_task():
+            services.warn(f"{failure}, and the flow has never awaited it")
         return self._final_report()
 
     def find_closure(self, page: JournalPage, services: Services, ordinal: int) -> Any:

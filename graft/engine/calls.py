@@ -67,6 +67,7 @@ from graft.statuses import (
     RESTARTED,
     SLEEPING,
     SUSPENDED,
+    WARNING_PREFIX,
 )
 
 MAX_REASON: Final = 200
@@ -142,7 +143,8 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         update(s, scope, seed=activation.seed)
         if activation.restarts:
             s.write("values", value_key(scope.run, scope.no, NONE, ARGUMENTS), command.value)
-        steps.finish(s, step, "succeeded", RESTARTED if activation.restarts else "", value=command.value)
+        warning = command.reason if s.meta.rules >= 10 and command.reason.startswith(WARNING_PREFIX) else ""
+        steps.finish(s, step, "succeeded", RESTARTED if activation.restarts else warning, value=command.value)
     else:
         update(s, scope, failed_at=activation.failed_at, seed=activation.seed)
         status, error = "cancelled" if command.error is None else "failed", command.error

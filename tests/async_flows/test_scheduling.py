@@ -12,7 +12,7 @@ from graft import flow, signal, task
 from graft.worker.kinds import async_flows
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError, decline, echo, gated
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 # ruff: noqa: F811, ASYNC102, ASYNC119, ASYNC120, RUF006
 
@@ -55,7 +55,7 @@ async def slow_to_stop():
         await trio.sleep_forever()
     finally:
         with trio.CancelScope(shield=True):
-            await trio.sleep(3)
+            await pause(3)
 
 
 @contextlib.asynccontextmanager
@@ -207,6 +207,14 @@ async def test_a_background_task_that_fails_is_shown_until_it_is_awaited(local, 
     (warning,) = warnings
     line = splitter.function.__code__.co_firstlineno + 3
     assert f"has failed at test_scheduling.py:{line}, and nothing awaits it: ZeroDivisionError: " in warning
+
+
+async def test_a_failure_that_was_never_awaited_is_in_the_summary(local):
+    await local.start(splitter)
+    await local.runs.signal("r", "share", 0)
+    await local.runs.signal("r", "stop")
+    await local.result()
+    assert "has failed with ZeroDivisionError" in local.steps()["flow"].reason
 
 
 @flow

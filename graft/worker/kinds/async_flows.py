@@ -221,7 +221,8 @@ class FlowHost:
         self.step.is_muted = is_replaying
 
     def warn(self, text: str) -> None:
-        self.log.note(f"warning: {text}")
+        if not self.step.is_muted and self.attempt is not None:
+            self.attempt.warn(text)
 
 
 class FlowHosts(trio.abc.AsyncResource):
