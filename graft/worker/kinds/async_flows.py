@@ -37,6 +37,7 @@ from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.encoding import Substitute
+from graft.values.run_time_classes import RunTimeClasses
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import NO_LOG
 from graft.worker.failures import YIELD_VARIABLE, AttemptLost, StepFailure, describe_stuck_flow
@@ -77,6 +78,10 @@ class Stuck(BaseException):
     """Raised in a function that does not yield."""
 
 
+class ClassesOutdated(Exception):
+    """A coroutine must be replayed, because it may have missed a class (`graft.values.run_time_classes`)."""
+
+
 class FlowHost:
     """A coroutine, and its `Services`, which act for the attempt that is running it."""
 
@@ -95,6 +100,7 @@ class FlowHost:
         self._secret_params: dict[str, str] = {}  # names by value
         self._warned: set[str] = set()
         self._decoders: dict[bool, Decoder] = {}
+        self._classes = RunTimeClasses()
         context = Context()
         context.run(current.set, self.step)
         context.run(import_context.enter, attempt.assignment.base)
@@ -126,9 +132,18 @@ class FlowHost:
             self._decoders.clear()
             try:
                 yield
+            except Diverged:
+                self._check_classes()
+                raise
+            else:
+                self._check_classes()
             finally:
                 self.attempt = None
                 self._decoders.clear()
+
+    def _check_classes(self) -> None:
+        if self._classes.is_outdated():
+            raise ClassesOutdated
 
     def close(self) -> None:
         with self._lock:
@@ -165,7 +180,7 @@ class FlowHost:
             first, *others = map(str, problem.args)
             raise StepFailure("python.TypeError", first, "\n".join(others)) from None
         restored: dict[str, Any] = self._flow.restore_defaults(params, self.decoder(False))
-        return bound | restored
+        return {name: self.decoder(False).stabilize(value) for name, value in (bound | restored).items()}
 
     def secret_param(self, value: Any) -> str | None:
         return self._secret_params.get(value) if type(value) is str else None
@@ -175,7 +190,7 @@ class FlowHost:
 
     def encode(self, value: Any, allows_pickle: bool, substitute: Substitute | None = None) -> Any:
         version = self.execution.history_version
-        return encode_argument(self._attempt, value, version, self.warn, substitute, pickle=allows_pickle)
+        return encode_argument(self._attempt, value, version, self._classes, substitute, pickle=allows_pickle)
 
     def encode_and_discard(self, value: Any, substitute: Substitute) -> None:
         store = None if self._attempt.payloads is None else DiscardedPayloads()
@@ -208,6 +223,7 @@ class FlowHost:
         if allows_pickle not in self._decoders:
             self._decoders[allows_pickle] = make_decoder(self._attempt, pickle=allows_pickle)
             self._decoders[allows_pickle].history_version = self.execution.history_version
+            self._decoders[allows_pickle].run_time_classes = self._classes
         return self._decoders[allows_pickle]
 
     def template(self, spec: Any) -> bytes:
@@ -322,7 +338,10 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
     """Advance the flow's coroutine to the end of its journal. Raises StepFailure if it cannot run or replay."""
     hosts, page = _hosts_and_page(attempt)
     with hosts.using(attempt, page, load) as host:
-        report: Report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
+        try:
+            report: Report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
+        except ClassesOutdated:
+            return _first_page(host, page)
         if report.status == "suspended":
             return _suspended(host, report.activation)
         hosts.discard(attempt, host)
@@ -335,13 +354,21 @@ async def run_inline_step(
     """Pass the closure of an inline step to `run`. A worker that lacks it first replays the flow up to the step."""
     hosts, page = _hosts_and_page(attempt)
     with hosts.using(attempt, page, load) as host:  # an eviction would run the `finally` blocks around the closure
-        found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
+        try:
+            found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
+        except ClassesOutdated:
+            return _first_page(host, page)
         if isinstance(found, Activation):
             return _suspended(host, found)
         if found is None:
             raise AttemptLost("lost_member", "the flow does not wait for the step any more")
         host.kept_until = 0.0
         return await run(closure_function(attempt.assignment.node.action.summary(), *found))
+
+
+def _first_page(host: FlowHost, page: JournalPage) -> Outcome:
+    """Request the journal from its start, for the successor of a discarded coroutine. That records nothing."""
+    return _suspended(host, Activation(page.epoch, 0, needs_page=True))
 
 
 def _suspended(host: FlowHost, activation: Activation) -> Outcome:
@@ -435,9 +462,8 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
         for raised in chain_of(error):
             _end_at_user_code(raised.__traceback__)
         log_traceback(attempt.log, error, attempt.redactor, attempt.assignment.workspace.bundle)
-    stored = attempt.redact_result(store_exception(error))
-    value_or_none = stored if len(stored) <= INLINE_BYTES and not isinstance(error, FlowError) else None
-    return Outcome("failed", value_or_none, attempt.record(_failure(attempt, error)), adds=activation)
+    stored = None if isinstance(error, FlowError) else store_exception(error, attempt.redact_result, attempt.warn)
+    return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=activation)
 
 
 def _end_at_user_code(entry: TracebackType | None) -> None:

@@ -25,6 +25,7 @@ from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.encoding import JSON_SCALARS, Substitute
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
+from graft.values.run_time_classes import RunTimeClasses
 from graft.worker.failures import StepFailure
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.logs.redaction import is_too_short
@@ -165,7 +166,7 @@ def encode_argument(
     attempt: RunningAttempt,
     value: Any,
     history_version: int,
-    warn: Callable[[str], None],
+    classes: RunTimeClasses,
     substitute: Substitute | None,
     *,
     pickle: bool,
@@ -177,6 +178,8 @@ def encode_argument(
     encoder.history_version = history_version
     encoder.substitute = substitute or encoder.substitute
     stored = exact_value(value, lambda: encoder)
+    for cls in encoder.run_time_classes:
+        classes.prefer(cls)
     _report_warnings(attempt, encoder)
     return stored
 
