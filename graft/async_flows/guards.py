@@ -2,6 +2,7 @@
 
 An audit hook observes the calls themselves, so it does not matter which library makes them. Imports and log handlers
 are exempt: neither affects the flow's result. Files and clocks are left to the replay check and the simulator.
+Calls that raise no audit event are guarded by `graft.worker.python.connection_guards`.
 
 Python only warns of a coroutine that is never awaited. In a flow, that skips steps or makes a condition true.
 """
@@ -14,14 +15,15 @@ import threading
 import warnings
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from graft.async_flows.loop import IN_A_TASK, FlowLoop
 from graft.async_flows.source_lines import project_line
 
+USE_NETWORK: Final = "use the network"
 _FORBIDDEN: Final = {
     **dict.fromkeys(
         (
@@ -32,7 +34,7 @@ _FORBIDDEN: Final = {
             "socket.gethostbyname",
             "http.client.send",
         ),
-        "use the network",
+        USE_NETWORK,
     ),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
     **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
@@ -51,21 +53,41 @@ def _install() -> None:
     vars(warnings)[UNAWAITED_HOOK] = partial(_report_unawaited, getattr(warnings, UNAWAITED_HOOK))
 
 
+def _is_collecting() -> bool:
+    return next(iter(_phases)) == "stop"
+
+
 def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
     loop = getattr(_thread, "loop", None)
-    if loop is None or next(iter(_phases)) == "stop" or not coroutine.cr_origin:  # it may be another flow's
+    if loop is None or _is_collecting() or not coroutine.cr_origin:  # it may be another flow's
         warn(coroutine)
     elif line := project_line(*coroutine.cr_origin[0][:2]):
         loop.coroutine_dropped(coroutine.__name__, line)
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if (
-        event in _FORBIDDEN
-        and (loop := getattr(_thread, "loop", None)) is not None
-        and not _is_exempt(sys._getframe(1))
-    ):
-        loop.refuse(f"an async flow cannot {_FORBIDDEN[event]}", IN_A_TASK)
+    if event in _FORBIDDEN and getattr(_thread, "loop", None) is not None and not _is_exempt(sys._getframe(1)):
+        refuse(_FORBIDDEN[event])
+
+
+def refuse(action: str) -> NoReturn:
+    """Fail the flow whose function is running on this thread."""
+    loop: FlowLoop = _thread.loop
+    loop.refuse(f"an async flow cannot {action}", IN_A_TASK)
+
+
+def guards_connections() -> bool:
+    """Return whether the caller is a flow's function that must not use connections, not even open ones."""
+    loop = getattr(_thread, "loop", None)
+    if loop is None or loop.history_version < 1:
+        return False
+    # The garbage collector may be closing a connection that some step has dropped.
+    return not (_is_collecting() or _is_exempt(sys._getframe(1)))
+
+
+def call_when_lifted(callback: Callable[[], None]) -> None:
+    """Call `callback` once the flow's function on this thread is idle."""
+    _thread.callbacks.callback(callback)
 
 
 def _is_exempt(frame: FrameType | None) -> bool:
@@ -84,8 +106,11 @@ def guarding(loop: FlowLoop | None) -> Iterator[None]:
     outer, _thread.loop = getattr(_thread, "loop", None), loop
     depth = sys.get_coroutine_origin_tracking_depth()  # of this thread
     sys.set_coroutine_origin_tracking_depth(depth or 1)
+    outer_callbacks = getattr(_thread, "callbacks", None)
     try:
-        yield
+        with ExitStack() as _thread.callbacks:
+            yield
     finally:
+        _thread.callbacks = outer_callbacks
         sys.set_coroutine_origin_tracking_depth(depth)
         _thread.loop = outer

@@ -29,6 +29,7 @@ from urllib.parse import unquote, urlsplit
 
 from attrs import define
 
+import graft.flow_runtime as flow_runtime
 from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache.file_references import (
     SYSTEM_DIRECTORIES,
@@ -62,7 +63,12 @@ Journals = Sequence[tuple[tuple[str, ...], str]]
 _CALLERS: Final = frozenset({"graft.usercode.functions", "graft.worker.python.current_step"})
 """Graft's modules that call a user's function, which may be a library function such as `Path.read_text`."""
 _WRAPPERS: Final = frozenset(
-    {"graft.usercode.source_tracking", "graft.worker.logs.descriptors", "graft.worker.processes.hooks"}
+    {
+        "graft.usercode.source_tracking",
+        "graft.worker.logs.descriptors",
+        "graft.worker.processes.hooks",
+        "graft.worker.python.connection_guards",
+    }
 )
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
@@ -412,7 +418,8 @@ def _patch_sqlite(module: Any) -> None:
         connection = original(database, *args, **kwargs)
         # A callback needs the GIL while SQLite holds the connection's lock, so threads that share it could deadlock.
         is_single_threaded = args[3] if len(args) > 3 else kwargs.get("check_same_thread", True)
-        if is_single_threaded and _observers() and isinstance(connection, module.Connection):
+        is_flow = flow_runtime.running.get() is not None  # whose guard needs the authorizer
+        if is_single_threaded and not is_flow and _observers() and isinstance(connection, module.Connection):
             connection.set_authorizer(functools.partial(authorize, [database]))
         return connection
 

@@ -89,6 +89,10 @@ async def run_python(attempt: RunningAttempt, action: PythonAction) -> Any:
         if attempt.python_step is not None:
             attempt.resources.output_capture.detach(attempt.python_step)
         return await _run_isolated(attempt)  # this process cannot enter the run's directory
+    if action.role in ("flow", "inline"):
+        from graft.worker.python.connection_guards import guard_connections
+
+        guard_connections()  # before the flow's module can import the functions by name
     if action.role == "flow":
         from graft.worker.kinds.async_flows import run_activation
 

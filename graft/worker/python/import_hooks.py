@@ -10,14 +10,14 @@ from typing import Any
 
 Patch = Callable[[Any], None]
 
-_patches: dict[str, Patch] = {}
+_patches: dict[str, list[Patch]] = {}
 
 
 def when_imported(name: str, patch: Patch) -> None:
     """Call `patch` with the module `name`: now if it is loaded, and after any later import of it."""
     if not _patches:
         sys.meta_path.insert(0, _Finder())
-    _patches[name] = patch
+    _patches.setdefault(name, []).append(patch)
     if (module := sys.modules.get(name)) is not None:
         patch(module)
 
@@ -45,4 +45,5 @@ class _Loader:
     def exec_module(self, module: ModuleType) -> None:
         self._spec.loader = module.__loader__ = self._real
         self._real.exec_module(module)
-        _patches[self._spec.name](module)
+        for patch in _patches[self._spec.name]:
+            patch(module)
