@@ -7,7 +7,8 @@ step through a journal file.
 
 An audit hook cannot be removed, and slows every call of `id()`. So it is installed only once a flow needs it.
 
-Native code that opens a file by itself is invisible. So is a subprocess, which is represented by its command line.
+Native code that opens a file by itself is invisible to the hook, so the libraries that are known for it are watched in
+another way (see `graft.worker.cache.native_opens`). A subprocess is represented by its command line.
 SQLite reports what it attaches and modifies to an authorizer callback.
 """
 
@@ -31,6 +32,7 @@ from attrs import define
 
 import graft.flow_runtime as flow_runtime
 from graft.usercode.source_tracking import is_project_code
+from graft.worker.cache import native_opens
 from graft.worker.cache.file_references import (
     SYSTEM_DIRECTORIES,
     TOOL_DIRECTORIES,
@@ -91,6 +93,7 @@ class AccessOwner:
     variables: dict[str, Any] | None = None  # of a module, once it has been looked up
     fingerprint: object = None  # of its state when it was last examined
     is_hidden: bool | None = None  # reading the source does not reveal that it is imported
+    is_native: bool = False  # it imports a library that opens files natively
 
 
 modules: Final[dict[str, AccessOwner]] = {}
@@ -118,6 +121,10 @@ class Observer:
         self.is_outdated = False  # the modules that it uses have been unloaded
         self.before_access: Callable[[], None] = lambda: None
         self._link_targets: tuple[str, ...] = ()  # of the project's links that the step resolved; each ends in "/"
+        self.native_problem = ""  # why some native opens may not have been seen
+        self.is_native = False  # native opens have been recorded
+        self._recording: native_opens.Recording | None = None
+        self._imported: list[AccessOwner] = []  # the modules that have run since the last recording stopped
 
     def record(self, kind: Kind, name: str, importing: AccessOwner | None = None) -> None:
         """Record an access, as that of a module if one is being imported."""
@@ -151,12 +158,71 @@ class Observer:
             finally:
                 os.close(descriptor)
 
+    def module_started(self, owner: AccessOwner) -> None:
+        """Record native opens if a module that is about to run can make any, also through the flow's other modules."""
+        self._imported.append(owner)
+        if has_native_module(self.roots[0]):
+            self.start_recording()
+
+    def start_recording(self) -> None:
+        """Record native opens until `stop_recording`. It blocks."""
+        if self._recording is None:
+            self.is_native = True
+            self._recording = native_opens.start_recording(
+                self.roots, lambda path: _is_excluded(os.path.join(path, "x"), self.roots)
+            )
+
+    def stop_recording(self, *, is_import: bool = False) -> None:
+        """Add the native opens to the accesses of the modules that ran meanwhile, and of a function that did."""
+        recording, self._recording = self._recording, None
+        owners, self._imported = self._imported, []
+        if recording is None:
+            return
+        native_opens.stop_recording(recording)
+        self.native_problem = self.native_problem or recording.problem
+        observed = list(_native_accesses(recording))
+        for accesses in (*(owner.accesses for owner in owners), *([] if is_import else [self.accesses])):
+            known = {path for kind, path in accesses.copy() if kind not in ("probe", "tree", "link", "mkdir")}
+            for kind, path, state in observed:
+                if path not in known and (kind != "write" or accesses is self.accesses):
+                    accesses.setdefault((kind, path), state)
+
     def read_journal(self) -> None:
         """Add the accesses of child processes, and remove the journal."""
         with suppress(OSError, EOFError, ValueError), open(self.journal, "rb") as journal:
             os.unlink(self.journal)
             while True:
                 self.accesses.setdefault(*marshal.load(journal))
+
+
+def related_modules(base: str) -> dict[str, AccessOwner]:
+    """Return the modules that a flow can reach: all but those in the directories of unrelated flows."""
+    return {
+        file: owner
+        for file, owner in list(modules.items())
+        if file.startswith(base) or base.startswith(owner.base) or not file.startswith(owner.base)
+    }
+
+
+def has_native_module(base: str) -> bool:
+    return any(owner.is_native for owner in related_modules(base).values())
+
+
+def _native_accesses(recording: native_opens.Recording) -> Iterator[tuple[Kind, str, State]]:
+    for link in recording.links:
+        yield "link", link, state_of("link", link)
+    for directory, names in recording.listings.items():
+        yield "list", directory, frozenset(names) - TOOL_DIRECTORIES
+    for path, use in recording.files.items():
+        state = state_of("read", path)
+        if path.endswith(".py") or state == ():  # modules are tracked by what a step uses of them
+            continue
+        if isinstance(state, tuple) and state[-1] <= recording.started_ns:
+            yield "read", path, state
+        elif use == "read" and recording.existed.get(path, True):
+            yield "read", path, ()  # which differs from its state now, as does the unknown one that was read
+        elif state is not None:
+            yield "write", path, state
 
 
 def state_of(kind: str, path: str) -> State:
@@ -279,9 +345,15 @@ def _on_open(frame: FrameType, name: Any, _mode: object, flags: int) -> None:
         _record(frame, "append" if flags & os.O_WRONLY else "read", name)
 
 
+def _on_list(frame: FrameType, name: Any) -> None:
+    if not isinstance(name, int):
+        native_opens.expect_listing(os.fsdecode(name or "."))
+    _record(frame, "list", name)
+
+
 def _on_scan(frame: FrameType, name: Any) -> None:
     """Record a listing. `DirEntry.stat` cannot be wrapped, so code that receives the entries probes them all."""
-    _record(frame, "list", name)
+    _on_list(frame, name)
     if not (isinstance(name, int) or _is_standard(frame)) and _observers() and _caller(frame) is not None:
         for entry in os.listdir(directory := os.fsdecode(name or ".")):
             _record(frame, "probe", os.path.join(directory, entry))
@@ -334,6 +406,9 @@ def _on_execute(frame: FrameType, code: Any) -> None:
         # Functions from an earlier import may still be in use, so its accesses remain.
         owner = modules.setdefault(file, AccessOwner(observer.roots[0], _caller(frame), {("read", file): state}))
         owner.variables = None
+        owner.is_native = owner.is_native or native_opens.imports_library(code)
+        if observer.pid == os.getpid():
+            observer.module_started(owner)
         if not file.startswith(observer.roots + _package_directories):
             _package_directories += (os.path.join(os.path.dirname(file), ""),)
 
@@ -346,7 +421,7 @@ def is_project_module(file: str) -> bool:
 
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "open": _on_open,
-    "os.listdir": lambda frame, name: _record(frame, "list", name),
+    "os.listdir": _on_list,
     "os.scandir": _on_scan,
     "os.mkdir": lambda frame, name, *_: _record(frame, "mkdir", name),
     "os.rename": lambda frame, _source, target, *_: _record(frame, "write", target),
@@ -391,8 +466,15 @@ def install_hooks() -> None:
             if original in functions:
                 functions.add(observed)
         setattr(os, name, observed)
+    when_imported("glob", _patch_glob)
     when_imported("sqlite3", _patch_sqlite)
     when_imported("multiprocessing.process", _patch_process)
+
+
+def _patch_glob(module: Any) -> None:
+    """Replace the `os.lstat` that Python 3.13 has bound on import, with which `Path.glob` tests a literal name."""
+    if hasattr(globber := getattr(module, "_StringGlobber", None), "lstat"):
+        setattr(globber, "lstat", os.lstat)  # noqa: B010 - unknown to the type checker
 
 
 def _patch_sqlite(module: Any) -> None:

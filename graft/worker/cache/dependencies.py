@@ -16,6 +16,7 @@ kind       the result is valid while
 `output`   the file that the step wrote is intact, if a later step may rely on it
 `own`      always: it only marks one of the step's own files
 `seen`     always: it only tells an observed result from one that an earlier release stored
+`native`   always: the step was watched for native opens, or with the path `unseen`, not all of them were seen
 =========  ==========================================================================================
 
 An entry with an empty digest is never checked. One is kept for the dependency that invalidated the previous result, if
@@ -40,7 +41,7 @@ from graft.worker.cache.accesses import Accesses, State, has_tree_changed, runni
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference, with_write_ahead_log
 from graft.worker.cache.keys import CacheKey, Uncacheable
-from graft.worker.cache.retained_reads import inherited_accesses
+from graft.worker.cache.retained_reads import inherited_accesses, may_open_natively
 from graft.worker.cache.values import digest_of
 from graft.worker.files.access import AbandonFlag, in_thread
 
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
 
 _CWD: Final = "cwd:"
 _SEEN: Final = "seen:"
+_NATIVE: Final = "native:"
+NATIVE_UNSEEN: Final = "native:unseen"
 _INPUT_KINDS: Final = {"read": "file", "use": "file", "probe": "exists", "database": "sqlite"} | {
     kind: kind for kind in ("list", "link", "tree")
 }
@@ -60,7 +63,8 @@ _INPUT_KINDS: Final = {"read": "file", "use": "file", "probe": "exists", "databa
 class Dependencies:
     """The dependencies of one attempt. Construction raises OSError."""
 
-    def __init__(self, step: PythonStep, workspace: Workspace) -> None:
+    def __init__(self, step: PythonStep, function: PythonFunction, workspace: Workspace) -> None:
+        self._function = function
         self._step, self._workspace, self._observer = step, workspace, running[step]
         self._base = self._observer.roots[0]
         self._directory = digest_of(ascii(os.curdir if workspace.bundle else os.path.relpath(os.curdir, self._base)))
@@ -72,14 +76,21 @@ class Dependencies:
         """Return whether the dependencies of a cached result are known and unchanged."""
         if (_SEEN, b"") not in cached.dependencies:
             return False
+        if (_NATIVE, b"") not in cached.dependencies and may_open_natively(self._step, self._function):
+            return False
         try:
             return len(cached.dependencies) == 1 or await in_thread(partial(self._are_current, cached), self._abandoned)
         except (OSError, ValueError):
             return False
 
-    async def record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
+    def stop_recording(self) -> str:
+        """Stop recording native opens, before Graft opens the files itself. Return why some may be missing, if so."""
+        self._observer.stop_recording()
+        return self._observer.native_problem
+
+    async def record(self, key: CacheKey, staged: list[Path]) -> KeyParts:
         """Return those of the step that has just run, except the files in its key. Raises Uncacheable or OSError."""
-        return await in_thread(partial(self._record, function, key, staged), self._abandoned)
+        return await in_thread(partial(self._record, key, staged), self._abandoned)
 
     def with_miss_reason(self, dependencies: KeyParts) -> KeyParts:
         """Add the dependency that caused the cache miss to those of the new result, unless it is among them."""
@@ -96,9 +107,9 @@ class Dependencies:
         self._changed = _CWD if has_moved else next(changes, "")
         return not self._changed
 
-    def _record(self, function: PythonFunction, key: CacheKey, staged: list[Path]) -> KeyParts:
+    def _record(self, key: CacheKey, staged: list[Path]) -> KeyParts:
         self._observer.read_journal()
-        inherited, in_key = inherited_accesses(self._step, function, key.modules), key.files
+        inherited, in_key = inherited_accesses(self._step, self._function, key.modules), key.files
         in_key.update(map(os.path.realpath, staged))  # by their hashes
         if self._observer.is_outdated:
             raise Uncacheable("its modules were reloaded while the step ran")
@@ -122,6 +133,10 @@ class Dependencies:
         if any(not name.endswith(".py") for name in parts):
             parts[_CWD] = self._directory
         parts[_SEEN] = b""
+        if self._observer.is_native:
+            parts[_NATIVE] = b""
+        if self._observer.native_problem:
+            parts[NATIVE_UNSEEN] = b""
         if len(msgspec.msgpack.encode(list(parts.items()))) > MAX_DEPENDENCY_BYTES:
             raise Uncacheable(f"it used {len(parts)} files; add their directory to the key as `file:DIRECTORY`")
         return tuple(sorted(parts.items()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
 from graft.plan.artifacts import files_in, is_stored
-from graft.plan.records import CODE
+from graft.plan.records import CODE, FILES
 from graft.plan.types import problems
+from graft.statuses import WARNING_PREFIX
 from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
@@ -25,17 +26,21 @@ if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
     from graft.worker.cache.dependencies import Dependencies
 
+UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
+LIST_FILES: Final = "list them in its key as `file:PATTERN`"
+
 
 async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Awaitable[Outcome]]) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
     from graft.usercode.path_prediction import may_return_paths
+    from graft.worker.cache.dependencies import NATIVE_UNSEEN
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
 
     function = _function(attempt)
     key = CacheKey(attempt, function)
     try:
         await key.read()
-        dependencies = None if function is None else _dependencies(attempt)
+        dependencies = None if function is None else _dependencies(attempt, function)
     except OSError as error:
         attempt.log.note(f"cache bypassed: {_describe(error)}")
         return await run(attempt)
@@ -55,30 +60,40 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
             await attempt.files.claim_inputs()
         attempt.files.returns_paths = function is not None and may_return_paths(function)
         await attempt.record_result(cached.value)
-        return Outcome("succeeded", cached.value, source=cached.source, key_digest=cached.key_digest)
+        source = cached.source
+        if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
+            source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
+        return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
     outcome = await run(attempt)
     if outcome.status != "succeeded" or outcome.state is not None:  # state updates are not cached
         return outcome
     if attempt.python_step is not None and not attempt.python_step.is_called:
         return _with_miss_reason(outcome, dependencies)  # a dedicated process computed the key from what it observed
     attempt.suspend_timeout()  # the step has finished, however long its outputs take to hash
+    if dependencies is not None and (problem := dependencies.stop_recording()) and not _lists_files(attempt):
+        attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
     try:
         if (changed := await key.refresh()) is not None:
             raise Uncacheable(f"{changed} changed while the step ran")
-        if dependencies is not None and function is not None:
-            outcome = replace(outcome, dependencies=await dependencies.record(function, key, attempt.files.staged))
+        if dependencies is not None:
+            outcome = replace(outcome, dependencies=await dependencies.record(key, attempt.files.staged))
             outcome = _with_miss_reason(outcome, dependencies)
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
 
 
-def _dependencies(attempt: RunningAttempt) -> Dependencies | None:
+def _dependencies(attempt: RunningAttempt, function: PythonFunction) -> Dependencies | None:
     """Return the observed dependencies of a Python step. A key without `code` covers only what it lists."""
     from graft.worker.cache.dependencies import Dependencies
 
     cache, step = attempt.assignment.node.cache, attempt.python_step
-    return Dependencies(step, attempt.assignment.workspace) if cache and step and CODE in cache.key else None
+    return Dependencies(step, function, attempt.assignment.workspace) if cache and step and CODE in cache.key else None
+
+
+def _lists_files(attempt: RunningAttempt) -> bool:
+    cache = attempt.assignment.node.cache
+    return cache is not None and any(isinstance(part, str) and part.startswith(FILES) for part in cache.key)
 
 
 def _with_miss_reason(outcome: Outcome, dependencies: Dependencies | None) -> Outcome:

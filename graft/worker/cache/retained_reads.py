@@ -25,6 +25,8 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
+import trio
+
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.loaded_modules import unload_modules
 from graft.usercode.source_tracking import is_project_code, loaded_sources, modules_in
@@ -32,13 +34,16 @@ from graft.worker.cache.accesses import (
     Accesses,
     AccessOwner,
     Observer,
+    has_native_module,
     has_tree_changed,
     install_hooks,
     is_project_module,
     modules,
+    related_modules,
     running,
     state_of,
 )
+from graft.worker.cache.native_opens import imports_library, is_library
 
 MAX_OBJECTS: Final = 20_000
 MAX_ITEMS: Final = 1000  # a larger container counts only by its length
@@ -62,6 +67,26 @@ def fingerprint(variables: dict[str, Any]) -> object:
             else:
                 objects += _parts(value)
     return hash((*map(id, objects), *lengths))
+
+
+def _refers_to_native_library(function: object) -> bool:
+    """Return whether a task that was sent by value can reach a library that opens files natively."""
+    objects = [function]
+    seen = set[int]()
+    for value in objects:
+        kind = type(value)
+        if id(value) in seen or len(seen) > MAX_OBJECTS:
+            continue
+        seen.add(id(value))
+        if issubclass(kind, ModuleType):
+            module = object.__getattribute__(value, "__dict__").get("__name__")
+        else:
+            module = (value if issubclass(kind, (type, FunctionType, BuiltinFunctionType)) else kind).__module__
+        if is_library(module) or (isinstance(value, FunctionType) and imports_library(value.__code__)):
+            return True
+        if not issubclass(kind, _OPAQUE):
+            objects += _parts(value)
+    return False
 
 
 def _parts(value: Any) -> Iterable[Any]:
@@ -146,17 +171,36 @@ def _mark_unobserved_modules() -> None:
 
 def watch_variables(step: PythonStep, function: PythonFunction) -> None:
     """Watch the variables of newly imported modules, and those of a task that was sent by value."""
+    running[step].stop_recording(is_import=True)
     if _unexamined and any(owner.variables is None for owner in list(modules.values())):
         _examine()  # so that the new modules do not inherit what earlier steps read
     _find_variables()
     if is_by_value(function.target):
         with suppress(TypeError):  # it cannot be referenced weakly
-            _tasks.setdefault(function.function, AccessOwner(running[step].roots[0], None, {}))
+            if function.function not in _tasks:
+                is_native = _refers_to_native_library(function.function)
+                _tasks[function.function] = AccessOwner(running[step].roots[0], None, {}, is_native=is_native)
+
+
+def may_open_natively(step: PythonStep, function: PythonFunction) -> bool:
+    """Return whether a step's project code imports a library that opens files natively."""
+    with suppress(TypeError, KeyError):
+        if _tasks[function.function].is_native:
+            return True
+    return has_native_module(running[step].roots[0])
+
+
+async def record_native_opens(step: PythonStep, function: PythonFunction) -> None:
+    """Record the native opens of a step whose function is about to be called, if it may make any."""
+    if _is_observing and may_open_natively(step, function):
+        await trio.to_thread.run_sync(_take_first_fingerprints)
+        await trio.to_thread.run_sync(running[step].start_recording)
 
 
 def _stop_observing(step: PythonStep) -> None:
     step.stop_observing = lambda: None  # break the reference cycle
     if (observer := running.get(step)) is not None:
+        observer.stop_recording()
         if observer.journal:
             observer.read_journal()
         if observer.accesses:
@@ -231,20 +275,11 @@ def _is_outdated(owner: AccessOwner) -> bool:
     return False
 
 
-def _related_modules(base: str) -> dict[str, AccessOwner]:
-    """Return the modules that a flow can reach: all but those in the directories of unrelated flows."""
-    return {
-        file: owner
-        for file, owner in list(modules.items())
-        if file.startswith(base) or base.startswith(owner.base) or not file.startswith(owner.base)
-    }
-
-
 def unload_if_outdated(step: PythonStep) -> bool:
     """Unload the flow's modules if they may reflect files that have changed, or were not observed. Return if so."""
     _examine()
     base = running[step].roots[0]
-    related = _related_modules(base)
+    related = related_modules(base)
     outdated = [file for file, owner in related.items() if _is_outdated(owner)]
     if not (
         outdated or _has_unobserved_modules(base[:-1]) or any(_is_outdated(task) for task in list(_tasks.values()))
@@ -288,7 +323,7 @@ def inherited_accesses(step: PythonStep, function: PythonFunction, known: Sequen
     _examine()
     base, files = running[step].roots[0], set(map(os.path.realpath, known))
     accesses: Accesses = {}
-    for file, owner in _related_modules(base).items():
+    for file, owner in related_modules(base).items():
         if owner.is_hidden is None:
             owner.is_hidden = _is_hidden(file, owner)
         if owner.is_hidden or os.path.realpath(file) in files:

@@ -28,7 +28,13 @@ from graft.usercode.path_prediction import (
 )
 from graft.usercode.secret import wrap_secrets
 from graft.values import Decoder, Encoder
-from graft.worker.cache.retained_reads import forget_modules, start_observing, unload_if_outdated, watch_variables
+from graft.worker.cache.retained_reads import (
+    forget_modules,
+    record_native_opens,
+    start_observing,
+    unload_if_outdated,
+    watch_variables,
+)
 from graft.worker.cache.source_history import record_step
 from graft.worker.debugging.breakpoints import post_mortem
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
@@ -115,6 +121,7 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
         resources.output_capture.detach(step)
         return await _run_isolated(attempt)
     hook_libraries()
+    await record_native_opens(step, function)
     step.is_called = True
     if resources.settings.is_shared_host:
         guard_shared_state()

@@ -626,3 +626,13 @@ def test_a_partial_run_on_a_server_checks_the_files_that_a_cached_function_used(
             change()
             postdate(".")
             assert f"{file}, which load reads, changed after run" in graft(*command, "--from", "report").err
+
+
+def test_a_pattern_that_ends_in_a_literal_name_counts(graft, write):
+    """Python 3.13 tests that name with an `os.lstat` that it has bound on import."""
+    write("days.py", "from pathlib import Path\ndef complete(): return len(list(Path('days').glob('*/_SUCCESS')))")
+    write_flow("days", ["complete"])
+    write("days/monday/part", "")
+    assert run(graft, "flow.toml") == ({"complete": 0}, set())
+    write("days/monday/_SUCCESS", "")
+    assert run(graft, "flow.toml") == ({"complete": 1}, set())
