@@ -324,9 +324,10 @@ class Map(_Awaitable):
             for key, step in remaining:
                 try:
                     results[key] = await step
+                except asyncio.CancelledError:
+                    raise
                 except BaseException as error:
-                    is_from_task = origin_of(error) is not None and not isinstance(error, asyncio.CancelledError)
-                    if not (is_from_task or isinstance(error, Exception)):
+                    if origin_of(error) is None and not isinstance(error, Exception):  # no task has raised it
                         raise
                     errors.append(error)
                     if len(errors) > self._tolerance:

@@ -39,6 +39,23 @@ async def test_named_tuples_with_one_name_keep_their_own_fields(local, eviction)
     assert await local.run(books) == [1, 2, 40, 30, True]
 
 
+@flow
+async def cached_rows():
+    rows = [await query(columns, cache="1h") for columns in ({"a": 1, "b": 2}, {"b": 1, "a": 2})]
+    await signal("go")
+    return [await echo(row._asdict()) for row in rows]
+
+
+async def test_cached_rows_keep_their_fields_across_a_crash(local):
+    for run_id in "ab":
+        await local.start(cached_rows, run_id)
+        await local.reach("go", run_id=run_id)
+        await local.crash()
+        await local.runs.signal(run_id, "go")
+        assert await local.result(run_id) == [{"a": 1, "b": 2}, {"a": 2, "b": 1}]
+    assert local.steps("b")["query"].reason.startswith("taken from a/query")
+
+
 @task
 async def echo(value):
     return value
