@@ -6,7 +6,6 @@ from collections import Counter
 from contextlib import suppress
 
 import pytest
-import trio
 
 import graft
 from graft import flow, signal, task
@@ -21,7 +20,7 @@ from graft.worker.logs.store import LogStore
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError, echo
 from tests.async_flows.test_interaction import ask, stream
-from tests.support.waiting import until
+from tests.support.waiting import never, pause, until
 
 # ruff: noqa: F811
 
@@ -175,6 +174,36 @@ async def test_a_run_can_be_retried_after_its_old_histories_have_expired(local):
     assert event_paths(local) == {"", "flow", "say@3"}
 
 
+@flow
+async def hasty(lap: int = 0):
+    if lap == 2:
+        await signal("go")
+        raise ShopError("closed")
+    with graft.move_on_after(1):
+        await booking(lap)
+    with suppress(ShopError):
+        await refuse()
+    graft.restart(lap=lap + 1)
+
+
+@flow
+async def booking(lap):
+    await echo(lap).undo(echo, "undone")
+    await signal("never")
+
+
+async def test_undo_steps_and_handled_failures_expire(local):
+    await local.start(hasty)
+    await local.reach("go@3")
+    assert any("undo" in path for path in event_paths(local))
+    await expire(local)
+    await local.crash()
+    await local.runs.signal("r", "go")
+    assert "closed" in (await local.end()).error.title
+    assert event_paths(local) == {"", "flow", "go@3"}
+    assert not rows(local)[records.DROPPED]
+
+
 async def test_payloads_expire_on_time_or_when_the_store_is_nearly_full(local, monkeypatch):
     monkeypatch.setattr(payload_expiry, "INTERVAL_SECONDS", 0)
     monkeypatch.setattr(payload_expiry, "GRACE_MS", 0)
@@ -182,14 +211,13 @@ async def test_payloads_expire_on_time_or_when_the_store_is_nearly_full(local, m
     run = member.host.values.run(member.runs.number_of(await local.start(desk)))
     member.expiry.retention_ms = 3000
     await serve(local, "a")
-    await trio.sleep(1.5)
+    await pause(1.5)
     assert await ask(local, "say", "a", "a") == "a"
     await until(lambda: run.expired_histories == 1)
     member.expiry.retention_ms = 0
     await serve(local, "b")
     monkeypatch.setattr(type(member.space), "level", Level.WARNING)
-    await trio.sleep(2.5)
-    assert run.expired_histories == 1
+    await never(lambda: run.expired_histories == 2, 2.5)
     member.expiry.retention_ms = 1 << 40
     await until(lambda: run.expired_histories == 2)
 

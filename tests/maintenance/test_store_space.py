@@ -244,21 +244,33 @@ async def test_member_that_is_low_on_disk_space_withdraws(
         await until(lambda: members[full.id].slots == cluster.slots)
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_steps_leave_a_member_that_cannot_write(base: Path, monkeypatch: pytest.MonkeyPatch, role: str) -> None:
+async def test_leader_that_cannot_write_hands_over(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
+        full = await cluster.leader()
+        other = next(node for node in cluster.running if node is not full)
+        Disk(full, monkeypatch).rejects_writes = True
+        await cluster.start(FILL, other, x="first")
+        await until(lambda: other.member.host.driver.leader not in (None, full.id))
+        assert (await cluster.end(other, await cluster.start(SPREAD, other))).status == "succeeded"
+
+
+@pytest.mark.release
+async def test_follower_that_cannot_write_gives_up_its_lease(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with small_cluster(base, dict.fromkeys("abc", 1 << 30)) as cluster:
         leader = await cluster.leader()
-        other, third = (node for node in cluster.running if node is not leader)
-        full = leader if role == "leader" else third
-        await until(lambda: len(other.member.host.engine.state.members) == 3)
+        full = next(node for node in cluster.running if node is not leader)
+        members = leader.member.host.engine.state.members
+        await until(lambda: len(members) == 3)
         await cluster.settled()
         disk = Disk(full, monkeypatch)
         disk.rejects_writes = True
-        run_id = await cluster.start(SPREAD, other)  # the cluster has yet to learn that it is full
-        members = other.member.host.engine.state.members
+        run_ids = []
+        # It applies entries from memory, until the leader stops sending more without an acknowledgement.
+        while leader.member.host.driver.applied < full.member.host.driver.applied + 20:
+            run_ids.append(await cluster.start(SPREAD, leader))
         await until(lambda: not members[full.id].live)
-        assert (await cluster.end(other, run_id)).status == "succeeded"
-        assert (await cluster.end(other, await cluster.start(SPREAD, other))).status == "succeeded"
+        for run_id in run_ids:
+            assert (await cluster.end(leader, run_id)).status == "succeeded"
         disk.rejects_writes = False
         await until(lambda: members[full.id].live and members[full.id].slots == cluster.slots)
         await cluster.settled()
