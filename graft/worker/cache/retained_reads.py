@@ -71,7 +71,7 @@ def fingerprint(variables: dict[str, Any]) -> object:
 
 def _refers_to_native_library(function: object) -> bool:
     """Return whether a task that was sent by value can reach a library that opens files natively."""
-    objects = [function]
+    objects: list[Any] = [function]
     seen = set[int]()
     for value in objects:
         kind = type(value)
@@ -81,8 +81,9 @@ def _refers_to_native_library(function: object) -> bool:
         if issubclass(kind, ModuleType):
             module = object.__getattribute__(value, "__dict__").get("__name__")
         else:
-            module = (value if issubclass(kind, (type, FunctionType, BuiltinFunctionType)) else kind).__module__
-        if is_library(module) or (isinstance(value, FunctionType) and imports_library(value.__code__)):
+            definition = value if issubclass(kind, (type, FunctionType, BuiltinFunctionType)) else kind
+            module = getattr(definition, "__module__", None)
+        if is_library(module) or (kind is FunctionType and imports_library(value.__code__)):
             return True
         if not issubclass(kind, _OPAQUE):
             objects += _parts(value)
