@@ -48,6 +48,13 @@ def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: se
     return Diverged(message, hint=hint + _RULE)
 
 
+def renamed(key: str, recorded: str, replayed: str) -> Diverged:
+    """Return the error for JSON that a changed class converts to another member or field."""
+    message = f"the flow does not match its history: it has received JSON in which `{key}` was `{recorded}`"
+    hint = "keep the numbers of an enum's members, and the order of a named tuple's fields, while runs need them"
+    return Diverged(f"{message}, but that is now `{replayed}`", hint=hint)
+
+
 def _version_text(version: int) -> str:
     return f"{version // 100}.{version % 100}"
 

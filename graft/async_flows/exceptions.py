@@ -98,7 +98,8 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
     for current in errors:
         if not (isinstance(current, asyncio.CancelledError) and IS_REBUILT in vars(current)):
             yield current
-        for other in (current.__cause__, current.__context__, *getattr(current, "exceptions", ())):
+        members = current.exceptions if isinstance(current, BaseExceptionGroup) else ()
+        for other in (current.__cause__, current.__context__, *members):
             if isinstance(other, BaseException) and id(other) not in seen:
                 seen.add(id(other))
                 errors.append(other)

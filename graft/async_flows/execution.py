@@ -29,6 +29,7 @@ import msgspec
 
 import graft.flow_runtime as flow_runtime
 from graft.async_flows import divergence, scopes, signals, steps
+from graft.async_flows.converted_names import ConvertedNames
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
 from graft.async_flows.guards import guarding
@@ -160,6 +161,8 @@ class Execution(steps.StepLoop):
         self._templates: set[int] = set()
         self._outbox = Outbox()
         self._received = ReceivedValues()
+        self._names = ConvertedNames()
+        self._salt = 0  # with which `rng` was last seeded
         self._pythons: set[int] = set()  # the versions that have recorded calls
         context.run(flow_runtime.running.set, self)
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self))
@@ -238,6 +241,9 @@ class Execution(steps.StepLoop):
             self._position += 1
             self._services.set_replaying(self._position <= self._seen)
             self.now = max(self.now, (entry.number - self.started_at) / 1000)
+            if entry.salt not in (0, self._salt):
+                self._salt = entry.salt
+                self.rng.seed(self.seed ^ entry.salt)
             self._context.run(event)
             self.accept_wakeups()
             self._context.run(self._run_until_idle)
@@ -255,12 +261,19 @@ class Execution(steps.StepLoop):
                     params |= {name: decoder.decode(value) for name, value in table.items()}
             for param in params.values():
                 self._note_received(param, restored)
+                self._names.add(param, restored)
             self._overrides, self.started_at = tables[-1] if tables else {}, entry.number
             return lambda: self._start(params)
         call = self._recorded.get(entry.ordinal)
         if call is None:  # a timer that fired as it was cancelled
             return lambda: None
-        outcome = None if call.timer else self._outcome(call, entry)
+        if call.timer is not None:
+            return lambda: self._finish(call, None)
+        with watching(self._services.decoder(self.allows_pickle)) as restored:
+            outcome = self._outcome(call, entry)
+        self._note_received(outcome.value, restored)
+        if call.spec.converts_result:
+            self._names.add(outcome.value, restored)
         return lambda: self._finish(call, outcome)
 
     def _outcome(self, call: PendingCall, entry: PageEntry) -> CallOutcome:
@@ -272,9 +285,7 @@ class Execution(steps.StepLoop):
             return CallOutcome(entry.ordinal, signals.receive_signal(call, entry, decoder, warn))
         if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
             try:
-                with watching(decoder) as restored:
-                    value = call.spec.restore(self._services.load(entry.value), decoder)
-                self._note_received(value, restored)
+                value = call.spec.restore(self._services.load(entry.value), decoder)
                 return CallOutcome(entry.ordinal, value, is_irrevocable=entry.is_irrevocable)
             except ValueError as mismatch:  # such as a signal that arrived before its type was known
                 error = StepFailed("output_schema", str(mismatch), step=call.path)
@@ -562,6 +573,7 @@ class Execution(steps.StepLoop):
             summary[:MAX_SUMMARY].encode(errors="replace").decode(),
             unwinds=unwinding_position(task),
             python=divergence.PYTHON_VERSION,
+            names=self._names.take_new(),
         )
 
     def cancel_call(self, call: PendingCall) -> None:
@@ -574,6 +586,8 @@ class Execution(steps.StepLoop):
         recorded = entry.call
         assert recorded is not None
         self._pythons.add(recorded.python)
+        if (change := self._names.find_change(recorded.names)) is not None:
+            raise divergence.renamed(*change)
         call = self._unrecorded.take(recorded)
         if call is None:
             raise self._unmatched(recorded, entry.details)

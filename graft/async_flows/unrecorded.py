@@ -38,5 +38,11 @@ class Unrecorded:
         hint = "catch the exception in the task, and raise one that has the values which the flow needs"
         raise GraftError(f"{self.__description}, which cannot be recorded", hint=hint)
 
-    __getattr__ = __bool__ = __eq__ = __lt__ = __gt__ = __le__ = __ge__ = __getitem__ = __iter__ = __call__ = __refuse
+    def __getattr__(self, name: str) -> NoReturn:
+        # An exception may pass lookups on to a field, and Python looks for optional names such as `__notes__`.
+        if name.startswith("__") and name.endswith("__"):
+            raise AttributeError(name)
+        self.__refuse()
+
+    __bool__ = __eq__ = __lt__ = __gt__ = __le__ = __ge__ = __getitem__ = __iter__ = __call__ = __refuse
     __hash__ = None  # type: ignore[assignment]

@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from graft.engine import errors, steps
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
-from graft.engine.operations import answers, expiry, interaction
+from graft.engine.operations import answers, expiry, interaction, key_choice
 from graft.engine.records import (
     ARGUMENTS,
     ARTIFACTS,
@@ -240,7 +240,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     journal, call = s.journal_of(scope), new.call
     if s.meta.rules < 10:
         # An older member drops these fields, and all members must retry alike.
-        call = replace(call, unwinds=None, python=0)
+        call = replace(call, unwinds=None, python=0, names=())
     namesakes = removed.get(call.name, [])
     equals = (ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest)
     ordinal = next((i for i in equals if not (new.cancelled_at and journal.is_kept(i))), journal.end)
@@ -350,7 +350,8 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
     is_withdrawn = step.status == "cancelled" and step.reason in (CANCELLED_BY_FLOW, scope.reason)
     if is_withdrawn and journal.calls[step.ordinal].call.is_deadline:
         return
-    append(s, scope, Entry("finish", step.ordinal, s.meta.clock))
+    salt = key_choice.salt_of(s.run_of(scope)) if step.answer and signal else 0
+    append(s, scope, Entry("finish", step.ordinal, s.meta.clock, salt))
     if step.answer and signal:
         receipt = Receipt(journal.events, step.ordinal, signal, step.answer, step.out, step.reason)
         update(s, scope, receipts=(*history_of(scope).receipts, receipt))

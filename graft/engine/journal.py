@@ -42,6 +42,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: EntryKind
     ordinal: int = 0
     number: int = 0
+    salt: int = 0
 
 
 class NamedCall(msgspec.Struct, frozen=True, array_like=True, gc=False):

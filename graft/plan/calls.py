@@ -41,6 +41,7 @@ MAX_DEPTH: Final = 100  # of flows that await each other
 MAX_BATCH: Final = 1000  # new calls in an activation, and entries in a page
 MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends with the one that exceeds it
 MAX_CAUSES: Final = 20  # failed calls in the error of a function
+MAX_NAMES: Final = 100  # in `Call.names`
 MAX_TEXT: Final = 200  # characters of a name or a source location
 
 CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."  # the `doc` of such a step
@@ -133,6 +134,8 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # if there was no exception, and None if the call was recorded before cluster version 13.
     unwinds: Number | None = None
     python: Number = 0  # the version that made it, such as 311 for 3.11; 0 before cluster version 13
+    # What the numbers and positions in the JSON that the flow has received since its last call stood for.
+    names: Annotated[tuple[tuple[Text, Text], ...], msgspec.Meta(max_length=MAX_NAMES)] = ()
 
     @property
     def is_timeout(self) -> bool:
@@ -197,6 +200,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     kind: EntryKind
     ordinal: int = 0  # of a call; for `start`, the `HISTORY_VERSION`
     number: int = 0  # the time of an event (Unix ms), or the position of a cancellation
+    salt: int = 0  # of a message that has new idempotency keys; the flow's further random numbers depend on it
     call: Call | None = None
     path: str = ""  # of a call's step
     status: str = ""  # of a finished call

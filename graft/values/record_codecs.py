@@ -165,6 +165,9 @@ def _stored_names(cls: Any) -> dict[str, str]:
 
 def _encode_record(value: Any, encoder: Encoder) -> Body:
     names = _stored_names(type(value))
+    builtin = next(base for base in type(value).__mro__ if base.__module__ == "builtins")
+    if builtin is not object and encoder.history_version > 0:
+        raise TypeError(f"its fields do not hold what it inherits from `{builtin.__name__}`; make that a field")
     fields = {key: getattr(value, name) for key, name in names.items() if hasattr(value, name)}
     others = {name: part for name, part in getattr(value, "__dict__", {}).items() if name not in names.values()}
     others.pop("__orig_class__", None)

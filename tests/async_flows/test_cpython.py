@@ -4,11 +4,10 @@ They are imported from the interpreter. pyenv's builds have them, and Debian has
 """
 
 import asyncio
+import contextlib
 import importlib
 import inspect
-import sys
 import unittest
-import warnings
 
 import pytest
 
@@ -52,10 +51,8 @@ async def cpython_test(name: str):
     case = cls(method)
     case.setUp()
     await case.asyncSetUp()
-    try:
+    with contextlib.suppress(unittest.SkipTest):
         await asyncio.create_task(getattr(case, method)())
-    except unittest.SkipTest:
-        pass
     others = asyncio.all_tasks() - {asyncio.current_task()}
     for other in others:
         other.cancel()

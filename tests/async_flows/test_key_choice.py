@@ -236,3 +236,28 @@ async def test_a_dag_does_not_pause(local):
     await lose_history(local)
     await send(local, "a")
     assert await local.result() == "r:key_of"
+
+
+@flow
+async def own_keys():
+    while await signal("deposit"):
+        await echo(graft.uuid4())
+
+
+@pytest.mark.parametrize("choice", ["old", "new"])
+async def test_random_numbers_change_with_the_keys(local, eviction, monkeypatch, choice):
+    monkeypatch.setattr("graft.worker.kinds.async_flows.FlowHost.new_seed", lambda host: 7)
+    await local.start(own_keys, "lost")
+    for message in ("a", "b", "c", None):
+        await local.runs.signal("lost", "deposit", message)
+    await local.result("lost")
+    await local.start(own_keys)
+    await send(local, "a")
+    await local.reach("deposit-2")
+    await lose_history(local)
+    await local.runs.choose_keys("r", choice)
+    await send(local, "b", "c", None)
+    await local.result()
+    lost, restored = probe.calls[:3], probe.calls[3:]
+    assert restored[0] == lost[0]
+    assert len({*lost, *restored}) == {"old": 3, "new": 5}[choice]

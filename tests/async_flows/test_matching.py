@@ -5,7 +5,10 @@ import dataclasses
 import itertools
 import random
 import sys
+import urllib.error
 import uuid
+from enum import Enum
+from typing import NamedTuple
 
 import pydantic
 import pytest
@@ -118,6 +121,93 @@ async def test_results_and_params_match_after_a_library_has_added_a_field(local,
     await local.crash()
     await local.runs.signal("r", "go")
     assert await local.result() == ["hi", "reply 1", "reply 2"]
+
+
+# JSON that annotations convert
+
+
+class Status(Enum):
+    NEW = 1
+    PAID = 2
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+@flow
+async def converting():
+    statuses = await signal("statuses", returns=list[Status])
+    point = await signal("point", returns=Point)
+    await signal("go")
+    return statuses[0].name, point.x
+
+
+@pytest.mark.parametrize(
+    ("changed", "title"),
+    [
+        (Enum("Status", "PAID NEW"), "`Status(2)` was `PAID`, but that is now `NEW`"),
+        (NamedTuple("Point", [("y", int), ("x", int)]), "`Point[0]` was `x`, but that is now `y`"),
+        (Enum("Status", "NEW PAID REFUNDED"), None),
+    ],
+)
+async def test_json_keeps_its_meaning_when_a_class_changes(local, monkeypatch, changed, title):
+    await local.start(converting)
+    await local.runs.signal("r", "statuses", [2])
+    await local.runs.signal("r", "point", [3, 4])
+    await local.reach("go")
+    monkeypatch.setattr(sys.modules[__name__], changed.__name__, changed)
+    await local.crash()
+    await local.runs.signal("r", "go")
+    if title is None:
+        assert await local.result() == ("PAID", 3)
+    else:
+        assert (await local.reach("flow", reason="gave up")).error.title.endswith(title)
+
+
+# Values and exceptions that used to park a correct flow
+
+
+@dataclasses.dataclass
+class Tags(list):
+    owner: str
+
+
+@task
+def tags():
+    return Tags("ada")
+
+
+@flow
+async def tagged():
+    return await tags()
+
+
+async def test_a_record_that_inherits_content_is_refused_where_it_is_produced(local):
+    assert "what it inherits from `list`" in (await local.fail(tagged)).title
+
+
+@task
+def throttled():
+    raise urllib.error.HTTPError("https://example.com", 429, "slow down", {}, None)
+
+
+@flow
+async def download():
+    await throttled()
+
+
+@flow
+async def patient():
+    try:
+        await download()
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+async def test_an_exception_that_delegates_to_an_unrecorded_field_leaves_a_sub_flow(local):
+    assert await local.run(patient) == 429
 
 
 # Sleeps

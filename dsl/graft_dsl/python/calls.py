@@ -76,6 +76,11 @@ class StepSpec:
         """True for a built-in step whose `returns` is an annotation, and not a type in the syntax of a flow file."""
         return self.is_builtin and not isinstance(self.options.get("returns", ""), (str, dict, list))
 
+    @property
+    def converts_result(self) -> bool:
+        """True if annotations convert the step's result from JSON, as for a typed signal or a `def` flow."""
+        return self.has_python_type or not getattr(self.target, "is_async", True)
+
     def identity(self) -> str:
         """Return what has to be equal on replay, besides stored arguments. Policies such as `retry` may change."""
         if self.captured:

@@ -84,6 +84,14 @@ def note_delivery(s: State, step: Step, answer: BufferedAnswer) -> None:
         run.key_suffix = f"~r{digest(b'%d/%d' % (s.meta.failover_at, s.meta.failovers)) & 0xFFFF_FFFF:08x}"
 
 
+def salt_of(run: Run) -> int:
+    """Return the salt for the random numbers that a flow draws after a message, or 0 if it has the old keys.
+
+    A flow may make keys of its own with `graft.uuid4`, and those must not repeat the lost ones either.
+    """
+    return digest(run.key_suffix.encode()) & 0xFFFF_FFFF_FFFF if run.key_suffix else 0
+
+
 def _keys_for(s: State, step: Step, answer: BufferedAnswer) -> str:
     """Return the `KeyChoice.keys` that apply to a message, or `OLD_KEYS` if it changes nothing."""
     choice = s.run_of(step).key_choice

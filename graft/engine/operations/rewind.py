@@ -76,7 +76,9 @@ def rewind(
             removed.add(ordinal)
     entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal not in removed]
     kept.sort(key=lambda ordinal: order.get(ordinal, len(later)))
-    return Rewind([*entries, *(Entry("finish", ordinal, clock) for ordinal in kept)], seen, reopened)
+    salts = {entry.ordinal: entry.salt for entry in later if entry.kind == "finish"}
+    entries += (Entry("finish", ordinal, clock, salts.get(ordinal, 0)) for ordinal in kept)
+    return Rewind(entries, seen, reopened)
 
 
 def ending_position(journal: Journal, failed_at: int) -> int:
