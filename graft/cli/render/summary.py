@@ -29,7 +29,7 @@ from graft.cli.render.terminal import Paint, is_terminal, note, out_value, suppo
 from graft.engine.driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
-from graft.plan.calls import REQUEST_PREFIX, sending_command
+from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
@@ -194,6 +194,11 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
         ]
     if code == exit_codes.CANCELLED:
         return [(f"graft retry {run}{flags}", "rerun the cancelled steps")]
+    if code == exit_codes.WAITING and view.reason.endswith(NEEDS_KEYS):
+        return [
+            (f"graft choose-keys old {run}{flags}", "the lost messages are being repeated, in their order"),
+            (f"graft choose-keys new {run}{flags}", "they are not"),
+        ]
     if code == exit_codes.WAITING:
         waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and not _is_passive(step)]
         stranded = [step for step in waiting if is_unplaceable(step)]
