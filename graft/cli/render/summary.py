@@ -33,7 +33,18 @@ from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.safe_text import plain_text
-from graft.statuses import ANSWERS, APPROVAL, BAD, DEADLINE, FINAL, NOT_UNDONE, SIGNAL, STORE_FULL, WARNING_PREFIX
+from graft.statuses import (
+    ANSWERS,
+    APPROVAL,
+    BAD,
+    CACHED,
+    DEADLINE,
+    FINAL,
+    NOT_UNDONE,
+    SIGNAL,
+    STORE_FULL,
+    WARNING_PREFIX,
+)
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -61,8 +72,9 @@ def _step_warnings(view: RunView) -> list[str]:
     """Return the distinct warnings of a run's steps, each with the first step that has it."""
     paths: dict[str, str] = {}
     for step in walk_steps(view.steps):
-        if step.status == "succeeded" and step.reason.startswith(WARNING_PREFIX):
-            paths.setdefault(step.reason.removeprefix(WARNING_PREFIX), step.path)
+        origin, is_warning, text = step.reason.partition(WARNING_PREFIX)
+        if step.status == "succeeded" and is_warning and (not origin or origin.startswith(CACHED)):
+            paths.setdefault(text, step.path)
     warnings = [plain_text(f"{path}: {text}") for text, path in paths.items()]
     if len(warnings) > MAX_NAMED:
         warnings[MAX_NAMED:] = [f"{len(warnings) - MAX_NAMED} more are in the logs"]

@@ -189,10 +189,10 @@ def exhaust_watches(self, path, mask):
 def test_each_run_warns_if_opens_cannot_be_seen(graft, project, monkeypatch, target, name, value, reason):
     monkeypatch.setattr(target, name, value)
     write_flow("natives", ["plain"])
-    first, _second = (graft("run", "flow.toml", "-q").err for _ in range(2))
+    first, second = (graft("run", "flow.toml", "-q").err for _ in range(2))
     assert "warning: plain: the cache may miss changes" in first
     assert reason in first
-    assert "the cache may miss changes" in graft("events", "last").out
+    assert "warning: plain: the cache may miss changes" in second
     flow = Path("flow.toml")
     flow.write_text(flow.read_text().replace("'1d'", "{ key = ['inputs', 'code', 'file:data'], ttl = '1d' }"))
     for _ in range(2):
