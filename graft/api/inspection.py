@@ -206,12 +206,14 @@ class RetryEffect:
         kept_later: The kept calls of async flows that followed the failure. They count only if they are made again
             with equal arguments.
         refusal: The reason why the retry is refused unless it is forced, or "".
+        remedy: What to do about that.
     """
 
     rerun: tuple[str, ...]
     reopened: tuple[str, ...]
     kept_later: tuple[str, ...] = ()
     refusal: str = ""
+    remedy: str = ""
 
 
 @frozen

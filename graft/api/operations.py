@@ -18,9 +18,6 @@ if TYPE_CHECKING:
 DRY_RUN: Final = "dry-run"
 """The `data` of an upgrade that is only checked. It is always rejected, so that no layer takes it for a change."""
 DRY_RUN_PASSED: Final = "this was a dry run: the upgrade passed its checks"  # the message of that `RunConflict`
-PAST_CLEANUP: Final = (  # the hint for a retry that `RetryEffect.refusal` prevents
-    "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"
-)
 SAME_PLAN: Final = "already uses this plan"  # ends the message for an upgrade that would change nothing
 
 

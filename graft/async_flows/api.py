@@ -24,12 +24,12 @@ def now() -> datetime:
 
 def random() -> float:
     """Return a random number from 0 up to 1. For other distributions, use `random.Random(graft.random())`."""
-    return _execution("random").rng.random()
+    return _execution("random").draw().random()
 
 
 def uuid4() -> uuid.UUID:
     """Return a random UUID. It is not suitable as a secret."""
-    return uuid.UUID(int=_execution("uuid4").rng.getrandbits(128), version=4)
+    return uuid.UUID(int=_execution("uuid4").draw().getrandbits(128), version=4)
 
 
 def restart(**params: Any) -> NoReturn:

@@ -162,6 +162,7 @@ class Execution(steps.StepLoop):
         self._outbox = Outbox()
         self._received = ReceivedValues()
         self._names = ConvertedNames()
+        self._drew_at = 0
         self._salt = 0  # with which `rng` was last seeded
         self._pythons: set[int] = set()  # the versions that have recorded calls
         context.run(flow_runtime.running.set, self)
@@ -460,6 +461,11 @@ class Execution(steps.StepLoop):
             return Report("succeeded", msgspec.structs.replace(activation, restarts=True), restart.args[0])
         return Report("succeeded", activation, value)
 
+    def draw(self) -> Random:
+        """Return the random number generator, and note that the flow has used it."""
+        self._drew_at = self._position
+        return self.rng
+
     def encode_params(self, params: Mapping[str, Any]) -> dict[str, Any]:
         """Return the stored params for a restart."""
         code = self._function.__code__
@@ -573,6 +579,7 @@ class Execution(steps.StepLoop):
             summary[:MAX_SUMMARY].encode(errors="replace").decode(),
             unwinds=unwinding_position(task),
             python=divergence.PYTHON_VERSION,
+            drew_at=self._drew_at,
             names=self._names.take_new(),
         )
 

@@ -240,7 +240,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
     journal, call = s.journal_of(scope), new.call
     if s.meta.rules < 10:
         # An older member drops these fields, and all members must retry alike.
-        call = replace(call, unwinds=None, python=0, names=())
+        call = replace(call, unwinds=None, python=0, drew_at=0, names=())
     namesakes = removed.get(call.name, [])
     equals = (ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest)
     ordinal = next((i for i in equals if not (new.cancelled_at and journal.is_kept(i))), journal.end)

@@ -134,6 +134,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # if there was no exception, and None if the call was recorded before cluster version 13.
     unwinds: Number | None = None
     python: Number = 0  # the version that made it, such as 311 for 3.11; 0 before cluster version 13
+    drew_at: Number = 0  # the position at which the flow last drew a random number
     # What the numbers and positions in the JSON that the flow has received since its last call stood for.
     names: Annotated[tuple[tuple[Text, Text], ...], msgspec.Meta(max_length=MAX_NAMES)] = ()
 

@@ -317,3 +317,27 @@ async def test_later_calls_of_an_earlier_release_are_not_repeated_silently(local
     await local.fail(newsletter)
     with pytest.raises(RunConflict, match="would repeat mail-2, mail-3"):
         await local.runs.retry("r")
+
+
+@flow
+async def invoices(draws_first: bool):
+    ids = {name: graft.uuid4() for name in NAMES if draws_first}
+
+    async def bill(name):
+        await mail(name)
+        return await echo((name, ids.get(name) or graft.uuid4()))
+
+    return await collect(*(lambda name=name: bill(name) for name in NAMES))
+
+
+async def test_a_retry_that_could_give_a_random_number_to_another_item_is_refused(local):
+    await local.fail(invoices, draws_first=False)
+    with pytest.raises(RunConflict, match="drew random numbers after the failure"):
+        await local.runs.retry("r")
+
+
+async def test_random_numbers_from_before_the_failure_stay_with_their_items(local):
+    await local.fail(invoices, draws_first=True)
+    await retry(local)
+    result = await local.result()
+    assert probe.calls == ["ada", result[0]]

@@ -290,7 +290,7 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     if unchecked := [name for name in once if node_at(nodes, name).check is None]:
         lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
     if effect is not None and effect.refusal:
-        lines.append(f"  needs --from or --force: {effect.refusal}")
+        lines.append(f"  is refused: {effect.refusal}; {effect.remedy}")
     else:
         lines += _handlers_warning(view, scopes)
     return lines + _file_changed(view)
@@ -465,10 +465,7 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
         yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
     handlers, undone = possibly_undone(view, scopes)
     if effect is not None and effect.refusal:
-        yield (
-            f"This retry is refused: {effect.refusal}. Rerun from the step that it reversed, or from the step that "
-            "failed if it reversed none."
-        )
+        yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
     elif undone:
         yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
     if effect is not None and effect.kept_later:

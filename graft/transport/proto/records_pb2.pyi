@@ -653,16 +653,18 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    REMEDY_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ...) -> None: ...
+    remedy: str
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested", "level")

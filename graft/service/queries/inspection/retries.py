@@ -6,12 +6,16 @@ depends on the order of its journal, which views do not have.
 The *cleanup* of an async flow is what it called while its failure was unwinding. That may have reversed a step which
 the retry keeps, as `release` reverses `acquire`, and the failed step would then run again without its lock. Nothing
 tells which step, if any. So the retry is refused, unless the user names a step to rerun from or forces it.
+
+So is a retry that keeps a step which follows a call of `graft.uuid4` or `graft.random` after the failure. The flow may
+now draw a number that it has skipped, and every later number would then go to another item than before.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.api.inspection import RetryEffect
-from graft.api.operations import PAST_CLEANUP
 from graft.engine import Engine
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.paths import Paths
@@ -24,13 +28,21 @@ from graft.formatting import join_names
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import BAD, FINAL, REOPENED
 
+PAST_CLEANUP: Final = (
+    "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"
+)
+PAST_RANDOM_NUMBERS: Final = (
+    "force the retry (--force) only if the failure made the flow skip no call of `graft.uuid4` or `graft.random`; "
+    "otherwise, finish the failed work in a new run"
+)
+
 
 def check_cleanup(state: RunState) -> None:
-    """Raise RunConflict if a plain retry of a run would continue past a cleanup."""
+    """Raise RunConflict if a plain retry of a run would continue past a cleanup, or shift random numbers."""
     run = state.run
     has_async_flow = any(scope.history is not None for scope in state.view.scopes_of(run.no))
-    if run.status in BAD and has_async_flow and (refusal := retry_effect(state, "").refusal):
-        raise RunConflict(f"run {run.id} cannot be retried as it is: {refusal}", hint=PAST_CLEANUP)
+    if run.status in BAD and has_async_flow and (effect := retry_effect(state, "")).refusal:
+        raise RunConflict(f"run {run.id} cannot be retried as it is: {effect.refusal}", hint=effect.remedy)
 
 
 def retry_effect(state: RunState, path: str) -> RetryEffect:
@@ -56,6 +68,7 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
     cleaned = {step.scope for step in cleanups}
     around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run.no, no].kind != "map"}
     rerun, reopened, kept_later, exposed = list[str](), list[str](), list[str](), list[Step]()
+    drawn = list[Step]()
     for step in before:
         if step.deleted or step.earlier or step.status not in FINAL:
             is_reopened = step.status in ("running", "cancelling") and not step.deleted
@@ -64,25 +77,34 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
         scope = copy.scope_of(step)
         if scope.history is not None and copy.journal_of(scope).is_kept(step.ordinal):
             kept_later.append(paths.path(*key_of(step)))
+            if copy.journal_of(scope).calls[step.ordinal].call.drew_at > scope.history.seen:
+                drawn.append(step)
         is_related = step.scope in around or not cleaned.isdisjoint(ancestry[step.scope])
         if is_related and scope.status != "ended" and step.status == "succeeded" and key_of(step) in started:
             exposed.append(step)
     unknown = [step for step in cleanups if step.scope in failed and _is_unmarked_success(copy, step)]
-    refusal = _refusal(paths, cleanups, exposed, unknown)
-    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal)
+    refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
+    return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal, remedy)
 
 
-def _refusal(paths: Paths, cleanups: list[Step], exposed: list[Step], unknown: list[Step]) -> str:
-    """Return `RetryEffect.refusal`, given the kept steps that a cleanup may have reversed."""
+def _refusal(
+    paths: Paths, cleanups: list[Step], exposed: list[Step], unknown: list[Step], drawn: list[Step]
+) -> tuple[str, str]:
+    """Return `RetryEffect.refusal` and `remedy`. `exposed` has the kept steps that a cleanup may have reversed."""
 
     def names(steps: list[Step]) -> str:
         return join_names([paths.path(*key_of(step)) for step in sorted(steps, key=lambda step: step.started_wall)])
 
+    if drawn:
+        problem = f"it drew random numbers after the failure, so those before {names(drawn)} may go to other steps"
+        return problem, PAST_RANDOM_NUMBERS
     if exposed:
-        return f"its cleanup ({names(cleanups)}) may have reversed a step that is kept ({names(exposed)})"
+        problem = f"its cleanup ({names(cleanups)}) may have reversed a step that is kept ({names(exposed)})"
+        return problem, PAST_CLEANUP
     if unknown:
-        return f"it would repeat {names(unknown)}, which an earlier release has not marked as cleanup or as other work"
-    return ""
+        unmarked = "which an earlier release has not marked as cleanup or as other work"
+        return f"it would repeat {names(unknown)}, {unmarked}", PAST_CLEANUP
+    return "", ""
 
 
 def _is_unmarked_success(s: State, step: Step) -> bool:
