@@ -1,7 +1,7 @@
 """The names that a flow's annotations have given to JSON, which must stay the same on replay.
 
-A task's result is recorded with the names of its enum members and of the fields of its named tuples. A param or a
-message is recorded as the JSON that was sent, which has only numbers and positions, and is converted on every replay.
+A task's result is recorded with the names of its enum members and of the fields of its named tuples. A param, or
+the result of a `def` flow, may be JSON that has only numbers and positions, and that is converted on every replay.
 After a class has been renumbered or reordered, that would silently give another value. So the next call records what
 each number and position stood for (`Call.names`), and a replay compares that with the present classes.
 """

@@ -29,6 +29,7 @@ import msgspec
 
 import graft.flow_runtime as flow_runtime
 from graft.async_flows import divergence, scopes, signals, steps
+from graft.async_flows.conversions import Conversions
 from graft.async_flows.converted_names import ConvertedNames
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, position_of, step_exception, with_origin
@@ -162,6 +163,7 @@ class Execution(steps.StepLoop):
         self._outbox = Outbox()
         self._received = ReceivedValues()
         self._names = ConvertedNames()
+        self._conversions = Conversions()
         self._drew_at = 0
         self._salt = 0  # with which `rng` was last seeded
         self._pythons: set[int] = set()  # the versions that have recorded calls
@@ -227,6 +229,8 @@ class Execution(steps.StepLoop):
     def _read(self, entry: PageEntry) -> None:
         if entry.kind == "call":
             self._match(entry)
+        elif entry.kind == "convert":
+            self._conversions.confirm(entry.ordinal, entry.converted)
         elif entry.kind == "cancel":
             call = self._recorded.get(entry.ordinal)
             if call is not None and call.timer is not None and call.cancelled_at:
@@ -279,11 +283,18 @@ class Execution(steps.StepLoop):
 
     def _outcome(self, call: PendingCall, entry: PageEntry) -> CallOutcome:
         decoder, error = self._services.decoder(self.allows_pickle), None
+        if entry.converted is not None and not call.cancelled_at:
+            value = decoder.decode(entry.converted)
+            return CallOutcome(entry.ordinal, (entry.request_id, value, "") if entry.request_id else value)
         if entry.request_id and not call.cancelled_at:
-            return CallOutcome(entry.ordinal, _received_request(call, entry, decoder))
+            request_id, value, problem = _received_request(call, entry, decoder)
+            return CallOutcome(entry.ordinal, (request_id, self._record_conversion(call, value), problem))
         if entry.signal is not None and self.history_version and not call.cancelled_at:
             warn = self._services.warn if self._position >= self._seen else None
-            return CallOutcome(entry.ordinal, signals.receive_signal(call, entry, decoder, warn))
+            value = signals.receive_signal(call, entry, decoder, warn)
+            if not isinstance(value, signals.SetAside):
+                value = self._record_conversion(call, value)
+            return CallOutcome(entry.ordinal, value)
         if entry.status == "succeeded" and (entry.is_irrevocable or not call.cancelled_at):
             try:
                 value = call.spec.restore(self._services.load(entry.value), decoder)
@@ -300,6 +311,17 @@ class Execution(steps.StepLoop):
             error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
         raised = error or step_exception(self._services.load(entry.value), entry.error, decoder)
         return CallOutcome(entry.ordinal, error=with_origin(raised, self._position + 1, entry.error))
+
+    def _record_conversion(self, call: PendingCall, value: Any) -> Any:
+        """Have a converted message recorded if that is possible, and return it as a replay will receive it."""
+        if not (self.history_version and call.spec.converts_result and self._position >= self._seen):
+            return value
+        try:
+            stored = self._services.encode(value, False, self._received.substitute)
+            restored = self._services.decoder(self.allows_pickle).decode(stored)
+        except CodecError:
+            return value
+        return restored if self._conversions.add(call.ordinal, self._position + 1, stored) else value
 
     def _note_received(self, value: Any, restored: Restored) -> None:
         if self.history_version:
@@ -690,8 +712,10 @@ class Execution(steps.StepLoop):
 
     def _suspension(self, seen: int) -> Activation:
         """Report the unrecorded calls up to a position, or as many as fit. Raises GraftError if one is invalid."""
+        seen = self._conversions.limit(self._seen, seen)
         published, replies = self._outbox.up_to(seen)
         size = sum(map(len, published.values())) + sum(len(reply.value) + len(reply.id) for reply in replies)
+        size += sum(map(len, self._conversions.between(self._seen, seen).values()))
         calls, templates = list[NewCall](), dict[int, msgspec.Raw]()
         for call in self._unrecorded:
             assert call.record is not None
@@ -721,7 +745,8 @@ class Execution(steps.StepLoop):
         activation = Activation(
             self.epoch, self.consumed, False, seen, self.seed, templates, tuple(calls), cancels, lines
         )
-        return msgspec.structs.replace(activation, **self._outbox.up_to(seen)._asdict())
+        conversions = self._conversions.between(self._seen, seen)
+        return msgspec.structs.replace(activation, conversions=conversions, **self._outbox.up_to(seen)._asdict())
 
     def _waiting_lines(self) -> str:
         calls = islice(chain(self._recorded.values(), self._unrecorded), 50)

@@ -21,7 +21,7 @@ from graft.values import Decoder
 MAX_PROBLEM: Final = 500  # characters
 
 
-class _SetAside(NamedTuple):
+class SetAside(NamedTuple):
     """The result of a step that has received an ill-typed signal."""
 
     remaining_ms: int | None
@@ -32,7 +32,7 @@ class SignalWait(Step):
 
     async def _run(self) -> Any:
         result = await super()._run()
-        while isinstance(result, _SetAside):
+        while isinstance(result, SetAside):
             options = self._call.spec.options | {"doc": CONTINUED_WAIT}
             if result.remaining_ms is not None:
                 options["timeout"] = result.remaining_ms / 1000
@@ -53,4 +53,4 @@ def receive_signal(call: PendingCall, entry: PageEntry, decoder: Decoder, warn: 
             problem = " ".join(str(error).split()) or type(error).__name__
     if warn is not None:
         warn(f"set aside an invalid signal {call.spec.payload} (the result of {call.path}): {problem[:MAX_PROBLEM]}")
-    return _SetAside(entry.signal.remaining_ms)
+    return SetAside(entry.signal.remaining_ms)

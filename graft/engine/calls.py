@@ -40,6 +40,7 @@ from graft.engine.records import (
     ARGUMENTS,
     ARTIFACTS,
     CALL,
+    CONVERTED,
     ENTRY,
     NONE,
     OUT,
@@ -55,6 +56,7 @@ from graft.engine.records import (
 )
 from graft.engine.scheduler import pools
 from graft.engine.state import State
+from graft.ids import StepKey
 from graft.plan.actions import WaitAction
 from graft.plan.calls import HISTORY_VERSION, Activation, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
@@ -170,6 +172,9 @@ def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None
             journal.templates[digest] = graph = template_graph(bytes(data))
             s.write("values", template_key(scope.run, digest), bytes(data))
             pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
+    for ordinal, data in activation.conversions.items():
+        s.write("values", value_key(scope.run, scope.no, ordinal, CONVERTED), bytes(data))
+        append(s, scope, Entry("convert", ordinal))
     _cancel_calls(s, scope, activation.cancels)  # first, so that new waits receive the signals that these return
     removed = _removed_calls(journal) if history_of(scope).has_removed else {}
     for new in activation.calls:
@@ -256,6 +261,8 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
         key_suffix = journal.calls[ordinal].key_suffix
         if is_kept or (previous is not None and previous.child != NONE):  # those records depend on their plan
             call = replace(call, template=journal.calls[ordinal].call.template)
+        if not is_kept:
+            _forget_conversion(s, (scope.run, scope.no, ordinal))
         namesakes = []
     _store_call(s, scope, ordinal, NamedCall(name, call, key_suffix=key_suffix))
     append(s, scope, Entry("call", ordinal))
@@ -286,6 +293,12 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None
         steps.finish(s, step, "timed_out", f"{error.type}: {error.title}", error=error)
     else:
         steps.become_ready(s, step)
+
+
+def _forget_conversion(s: State, key: StepKey) -> None:
+    """Delete the value that the message of a wait was converted to, because the wait starts again or is removed."""
+    if s.meta.rules >= 10:
+        s.write("values", value_key(*key, CONVERTED), None)
 
 
 def _store_call(s: State, scope: Scope, ordinal: int, named: NamedCall) -> None:
@@ -407,6 +420,7 @@ def _sweep(s: State, scope: Scope) -> None:
     for step in obsolete:
         for slot in (OUT, ARGUMENTS, RAISED, ARTIFACTS):
             s.write("values", value_key(*steps.key_of(step), slot), None)
+        _forget_conversion(s, steps.key_of(step))
         s.delete(step)
         if (child := s.scopes.get((step.run, step.child))) is not None:
             obsolete += by_scope.get(child.no, ())

@@ -50,6 +50,7 @@ RECEIVER: Final = 15  # the wait that received a request, likewise
 REPLY: Final = 16  # the reply to a request, likewise
 PUBLISHED: Final = 17  # a field of the published state, by the digest of its name: see `series_key`
 CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
+CONVERTED: Final = 19  # the value that an async flow has converted the message of a wait to
 OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list

@@ -51,6 +51,7 @@ REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 MAX_REQUEST_ID: Final = 200  # characters
 MAX_PUBLISHED_BYTES: Final = 256 << 10  # of a run's state
 MAX_REPLY_BYTES: Final = 1 << 20  # of the replies to one event, and of those in one activation
+MAX_CONVERTED_BYTES: Final = 1 << 20  # of a converted message, and of those in one activation
 MAX_CHUNK_BYTES: Final = 64 << 10
 MAX_ATTEMPT_CHUNK_BYTES: Final = 16 << 20
 MAX_SENT_DEPTH: Final = 100  # the nesting of a published field, a reply or a chunk
@@ -66,9 +67,10 @@ Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 RAISED_BY_FLOW: Final = (1 << 62) - 1
 """The position of an exception that no call has caused. It follows every event, since its time is unknown."""
 
-EntryKind = Literal["start", "finish", "stop", "call", "cancel"]
+EntryKind = Literal["start", "finish", "stop", "call", "cancel", "convert"]
 EVENTS: Final = frozenset({"start", "finish", "stop"})
-"""The kinds of entry that the function reacts to. The others record what it did: a call, or its cancellation."""
+"""The kinds of entry that the function reacts to. The others record what it did: a call, its cancellation,
+or the conversion of a message (`graft.async_flows.conversions`)."""
 
 
 def is_function(node: Node) -> bool:
@@ -179,6 +181,7 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     restarts: bool = False  # the result holds the params of the next history
     published: dict[str, msgspec.Raw] = {}  # see `graft.async_flows.outbox`
     replies: tuple[Reply, ...] = ()
+    conversions: dict[Number, msgspec.Raw] = {}  # the stored values of messages, by the ordinal of their wait
 
 
 class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
@@ -211,6 +214,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
     request_id: str = ""  # of the answer that a wait for a request has received
     signal: ReceivedSignal | None = None  # set if a signal has ended the call
+    converted: Any = None  # the stored value that the call's message was converted to, if that is recorded
     details: CallDetails | None = None  # see `JournalPage.offers_details`
 
 

@@ -4,11 +4,11 @@ import asyncio
 import dataclasses
 import itertools
 import random
+import re
 import sys
 import urllib.error
 import uuid
 from enum import Enum
-from typing import NamedTuple
 
 import pydantic
 import pytest
@@ -16,8 +16,10 @@ import pytest
 import graft
 from graft import flow, shell, signal, sleep, task
 from graft.async_flows import divergence
+from graft.engine.driver.activations import Activations
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
-from tests.async_flows.tasks import echo
+from tests.async_flows.tasks import echo, flaky
+from tests.support.waiting import until
 
 # ruff: noqa: F811
 
@@ -123,7 +125,7 @@ async def test_results_and_params_match_after_a_library_has_added_a_field(local,
     assert await local.result() == ["hi", "reply 1", "reply 2"]
 
 
-# JSON that annotations convert
+# Typed messages
 
 
 class Status(Enum):
@@ -131,39 +133,68 @@ class Status(Enum):
     PAID = 2
 
 
-class Point(NamedTuple):
-    x: int
-    y: int
+class Payment(pydantic.BaseModel):
+    status: Status
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
 
 
 @flow
-async def converting():
-    statuses = await signal("statuses", returns=list[Status])
-    point = await signal("point", returns=Point)
-    await signal("go")
-    return statuses[0].name, point.x
-
-
-@pytest.mark.parametrize(
-    ("changed", "title"),
-    [
-        (Enum("Status", "PAID NEW"), "`Status(2)` was `PAID`, but that is now `NEW`"),
-        (NamedTuple("Point", [("y", int), ("x", int)]), "`Point[0]` was `x`, but that is now `y`"),
-        (Enum("Status", "NEW PAID REFUNDED"), None),
-    ],
-)
-async def test_json_keeps_its_meaning_when_a_class_changes(local, monkeypatch, changed, title):
-    await local.start(converting)
-    await local.runs.signal("r", "statuses", [2])
-    await local.runs.signal("r", "point", [3, 4])
-    await local.reach("go")
-    monkeypatch.setattr(sys.modules[__name__], changed.__name__, changed)
-    await local.crash()
-    await local.runs.signal("r", "go")
-    if title is None:
-        assert await local.result() == ("PAID", 3)
+async def paying(is_request: bool = False):
+    if is_request:
+        payment = (await anext(graft.requests("pay", Payment))).data
     else:
-        assert (await local.reach("flow", reason="gave up")).error.title.endswith(title)
+        payment = await signal("pay", returns=Payment)
+    await echo(payment)
+    await flaky("ship")
+    return payment
+
+
+@pytest.mark.parametrize("is_request", [False, True])
+async def test_a_message_is_converted_once(local, eviction, is_request):
+    await local.start(paying, is_request=is_request)
+    if is_request:
+        await local.runs.request("r", "pay", {"status": 2}, "1")
+    else:
+        await local.runs.signal("r", "pay", {"status": 2})
+    await local.end()
+    await local.crash()
+    probe.open("fixed")
+    await local.runs.retry("r")
+    assert probe.calls[0] == await local.result()
+    assert probe.calls[1:] == ["ship", "ship"]
+
+
+async def test_a_wait_that_runs_again_converts_its_new_message(local):
+    await local.start(paying)
+    await local.runs.signal("r", "pay", {"status": 2})
+    await local.end()
+    probe.open("fixed")
+    await local.runs.retry("r", "pay")
+    await local.runs.signal("r", "pay", {"status": 1})
+    assert (await local.result()).status is Status.NEW
+
+
+async def test_a_coroutine_is_replayed_if_another_conversion_was_recorded(local, monkeypatch):
+    validate, other = Activations.validate, uuid.UUID(int=7)
+
+    def from_another_worker(self, scope, data):
+        if b'"conversions"' in data:
+            data = re.sub(rb"[0-9a-f-]{36}", str(other).encode(), data)
+        return validate(self, scope, data)
+
+    monkeypatch.setattr(Activations, "validate", from_another_worker)
+    await local.start(two_messages)
+    await local.reach("go")
+    await local.runs.signal("r", "pay", {"status": 2})
+    await until(lambda: local.steps()["pay"].status == "succeeded" and local.steps()["flow"].status == "waiting")
+    await local.runs.signal("r", "go")
+    assert await local.result() == other
+
+
+@flow
+async def two_messages():
+    payment, _ = await asyncio.gather(signal("pay", returns=Payment), signal("go"))
+    return payment.id
 
 
 # Values and exceptions that used to park a correct flow

@@ -88,9 +88,9 @@ class Project:
         compiled = evolve(COMPILED[name, params], base=self.directory)
         return compiled.plan, pin_next_to_flow(compiled, str(self.directory), pytest.fail)
 
-    async def start(self, site, body, run_id="r", **options):
+    async def start(self, site, body, run_id="r", values=None, **options):
         plan, base = self.compile(body, **options)
-        await site.runs.start_run(Start(plan, {}, base=base, run_id=run_id))
+        await site.runs.start_run(Start(plan, values or {}, base=base, run_id=run_id))
 
     async def upgrade(self, site, body, rest="", params="", name="order", **options):
         await site.cluster.settled()

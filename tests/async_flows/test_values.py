@@ -189,6 +189,21 @@ async def test_an_upgrade_that_would_change_a_value_is_refused(local, project):
     assert await local.result() == ["REFUNDED", 10, "missing"]
 
 
+async def test_an_upgrade_that_would_change_the_meaning_of_a_param_is_refused(local, project):
+    body = 'await signal("go"); return status.name, total.net'
+    params = "status: Status, total: Total"
+    await project.start(local, body, rest=ORDER, params=params, values={"status": 2, "total": [10, 2]})
+    await local.reach("go")
+    swapped = ORDER.replace("PAID", "OTHER").replace("REFUNDED", "PAID").replace("OTHER", "REFUNDED")
+    reordered = ORDER.replace("net: int\n        tax: int", "tax: int; net: int")
+    for changed, message in [(swapped, r"`Status\(2\)` was `REFUNDED`"), (reordered, r"`Total\[\d\]` was")]:
+        with pytest.raises(RunConflict, match=message):
+            await project.upgrade(local, body, changed, params)
+    await project.upgrade(local, body, ORDER.replace("REFUNDED = auto()", "REFUNDED = auto(); LOST = auto()"), params)
+    await local.runs.signal("r", "go")
+    assert await local.result() == ("REFUNDED", 10)
+
+
 # Exceptions
 
 

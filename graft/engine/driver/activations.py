@@ -25,7 +25,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import plan_graph
 from graft.engine.journal import Entry, Journal
 from graft.engine.operations.interaction import request_number
-from graft.engine.records import ARGUMENTS, NONE, RAISED, Scope, Step, value_key
+from graft.engine.records import ARGUMENTS, CONVERTED, NONE, RAISED, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
 from graft.plan import Block, Node, Plan, encode
@@ -107,12 +107,15 @@ class JournalReader:
         elif entry.kind == "call":
             result.call = journal.calls[entry.ordinal].call
             result.path = self._values.paths.path(scope.run, scope.no, entry.ordinal)
+        elif entry.kind == "convert":
+            result.converted = self._converted(entry.ordinal)
         elif entry.kind == "finish":
             step = self._values.step(scope.run, scope.no, entry.ordinal)
             result.status = "cancelled" if step is None or step.earlier else step.status
             if step is not None and result.status == "succeeded":
                 result.value = self._values.out(scope.run, scope.no, entry.ordinal)
                 result.is_irrevocable = is_irrevocable(journal.template(entry.ordinal).plan.root.nodes[0])
+                result.converted = self._converted(entry.ordinal) if step.answer else None
                 if step.answer and (request := stored_request(self._view, scope.run, step.answer)):
                     result.request_id = request[1]
                 elif step.answer:
@@ -126,6 +129,14 @@ class JournalReader:
         if result.value is not None:
             self._size += len(_encode(result.value))
         return result
+
+    def _converted(self, ordinal: int) -> Any:
+        """Return the stored value that the message of a wait was converted to, or None."""
+        data = self._view.get("values", value_key(self._scope.run, self._scope.no, ordinal, CONVERTED))
+        if data is None:
+            return None
+        self._size += len(data)
+        return msgspec.json.decode(data)
 
     def _exact_params(self) -> list[Any]:
         """Return the tables of params that async flows have passed: first the caller, then the latest restart."""
@@ -204,7 +215,8 @@ class Activations:
             journal = self._values.journal(scope)
             if journal is None or scope.history is None or activation.epoch != scope.history.epoch:
                 return encode_activation(Activation(activation.epoch))  # the engine discards it
-            if activation.seen > journal.events or any(i not in journal.calls for i, _ in activation.cancels):
+            ordinals = {ordinal for ordinal, _ in activation.cancels} | activation.conversions.keys()
+            if activation.seen > journal.events or not ordinals <= journal.calls.keys():
                 raise ValueError("it refers to entries that the journal does not have")
             if journal.end - scope.history.first + len(activation.calls) > 2 * MAX_CALLS:  # a retry may remove half
                 raise ValueError("it has too many calls")

@@ -75,6 +75,9 @@ class History:
 
     def whole_page(self) -> JournalPage:
         entries = _decode_entries(b"[%s]" % b",".join(self.entries))
+        converted = {entry.ordinal: entry.converted for entry in entries if entry.kind == "convert"}
+        for entry in entries:  # An event was copied before its conversion was recorded.
+            entry.converted = converted.get(entry.ordinal, entry.converted)
         return msgspec.structs.replace(self.page, entries=entries, length=len(entries), offers_details=False)
 
 

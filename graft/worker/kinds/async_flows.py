@@ -25,6 +25,7 @@ import msgspec
 import trio
 
 import graft.flow_runtime as flow_runtime
+from graft.async_flows.conversions import CoroutineOutdated
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
 from graft.async_flows.execution import Execution, Report
@@ -76,10 +77,6 @@ Loader = Callable[[], PythonFunction]
 
 class Stuck(BaseException):
     """Raised in a function that does not yield."""
-
-
-class ClassesOutdated(Exception):
-    """A coroutine must be replayed, because it may have missed a class (`graft.values.run_time_classes`)."""
 
 
 class FlowHost:
@@ -142,8 +139,9 @@ class FlowHost:
                 self._decoders.clear()
 
     def _check_classes(self) -> None:
+        """Raise CoroutineOutdated if the coroutine may have missed a class (`graft.values.run_time_classes`)."""
         if self._classes.is_outdated():
-            raise ClassesOutdated
+            raise CoroutineOutdated
 
     def close(self) -> None:
         with self._lock:
@@ -340,7 +338,7 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
     with hosts.using(attempt, page, load) as host:
         try:
             report: Report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
-        except ClassesOutdated:
+        except CoroutineOutdated:
             return _first_page(host, page)
         if report.status == "suspended":
             return _suspended(host, report.activation)
@@ -356,7 +354,7 @@ async def run_inline_step(
     with hosts.using(attempt, page, load) as host:  # an eviction would run the `finally` blocks around the closure
         try:
             found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
-        except ClassesOutdated:
+        except CoroutineOutdated:
             return _first_page(host, page)
         if isinstance(found, Activation):
             return _suspended(host, found)

@@ -18,6 +18,7 @@ from graft.engine.records import (
     ARTIFACTS,
     CALL,
     CHUNKS,
+    CONVERTED,
     DROPPED,
     ENTRY,
     ITEMS,
@@ -41,7 +42,7 @@ MAX_HISTORIES: Final = 1000  # that expire together
 BATCH_SIZE: Final = 500  # rows that are read for one command
 
 # The key of a row of another slot may start with a digest, and so fall in the range of any scope.
-STEP_SLOTS: Final = frozenset({CALL, QUESTION, ARGUMENTS, OUT, RAISED, ARTIFACTS})
+STEP_SLOTS: Final = frozenset({CALL, QUESTION, ARGUMENTS, OUT, RAISED, CONVERTED, ARTIFACTS})
 SCOPE_SLOTS: Final = STEP_SLOTS | {PARAMS, ITEMS, DROPPED, ENTRY, ADDED}
 
 _decode: Final = msgspec.msgpack.Decoder(OldHistory).decode
