@@ -50,6 +50,7 @@ class _Node(msgspec.Struct, omit_defaults=True):
     factory: str = ""  # the class method of an extension module that makes it, if one does
     factory_args: list[Any] = []
     members: list[int] = []  # of a group
+    group_args: list[Any] | None = None  # the `args` of a group whose class takes others than a message and members
     cause: int | None = None
     context: int | None = None
     suppresses_context: bool = False
@@ -124,6 +125,8 @@ class _GraphEncoder(Encoder):
             node.message = self._text(str, error)
         if isinstance(error, BaseExceptionGroup):
             node.members = list(map(self._index_of, error.exceptions))
+            if isinstance(cls.__new__, FunctionType):
+                node.group_args = [self._part(arg, f"an argument of {cls.__name__}") for arg in error.args]
         if (cause := _BASE["__cause__"].__get__(error)) is not None:
             node.cause = self._index_of(cause)
         if (context := _BASE["__context__"].__get__(error)) is not None:
@@ -305,8 +308,9 @@ class _GraphBuilder:
                     raise
                 return Unrecorded(f"{subject} of {type(error).__name__} is a value of a missing class")
 
-        if not node.members:
-            _BASE["args"].__set__(error, tuple(decode(arg, "an argument") for arg in node.args))
+        args = node.group_args if node.members else node.args
+        if args is not None:
+            _BASE["args"].__set__(error, tuple(decode(arg, "an argument") for arg in args))
         vars(error).update({name: decode(value, f"`{name}`") for name, value in node.fields.items()})
         slots = _slots(type(error))
         for name, stored in node.slots.items():

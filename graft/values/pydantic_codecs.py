@@ -84,7 +84,8 @@ def decode(body: Body, decoder: Decoder) -> Any:
     unset, private = decoder.decode(body.get("state", [[], None]))
     stored = {"root": value} if cls.__pydantic_root_model__ else value
     stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}
-    attributes = {"__pydantic_fields_set__": stored.keys() - unset, "__dict__": _take_fields(cls, stored, decoder)}
+    fields_set = decoder.stabilize(stored.keys() - unset)
+    attributes = {"__pydantic_fields_set__": fields_set, "__dict__": _take_fields(cls, stored, decoder)}
     allows_extra = cls.model_config.get("extra") == "allow"
     if stored and not allows_extra:
         raise removed_field(cls, min(stored))

@@ -241,6 +241,46 @@ async def test_an_exception_that_delegates_to_an_unrecorded_field_leaves_a_sub_f
     assert await local.run(patient) == 429
 
 
+class BatchError(ExceptionGroup):
+    def __new__(cls, errors, code):
+        return super().__new__(cls, "batch", errors)
+
+
+@task
+def batch():
+    raise BatchError([KeyError("a")], 7)
+
+
+@flow
+async def batching():
+    try:
+        await batch()
+    except BatchError as error:
+        return error.args[0] == list(error.exceptions), error.args[1]
+
+
+async def test_a_group_with_its_own_constructor_keeps_its_arguments(local):
+    assert await local.run(batching) == (True, 7)
+
+
+Patch = pydantic.create_model("Patch", **dict.fromkeys("abcdefgh", (int, 0)))
+
+
+@task
+def load_patch():
+    return Patch(**dict.fromkeys("gfedcba", 1))
+
+
+@flow
+async def patching():
+    patch = await load_patch()
+    return "".join(patch.model_fields_set), len(patch.model_copy(update={"h": 1}).model_dump(exclude_unset=True))
+
+
+async def test_the_fields_that_are_set_have_the_same_order_in_every_process(local):
+    assert await local.run(patching) == ("abcdefg", 8)
+
+
 # Sleeps
 
 
