@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from glob import iglob
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from graft.platform.disks import sync_file
 
@@ -96,3 +96,12 @@ def rename_directory(source: str | Path, target: str | Path) -> None:
         os.chmod(source, mode | stat.S_IWUSR)
         os.rename(source, target)
         os.chmod(target, mode)
+
+
+def anonymous_file(label: str) -> IO[bytes]:
+    """Open an unbuffered file without a name. On Linux it is in memory, so it needs no temporary directory."""
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create(label), "r+b", buffering=0)
+    import tempfile  # lazy: it is slow to import
+
+    return tempfile.TemporaryFile(buffering=0)

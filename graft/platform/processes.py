@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 
 from graft.platform import LINUX
@@ -176,3 +177,13 @@ def _stat(pid: int, splits: int = -1) -> list[bytes]:
 def _read(path: str) -> bytes:
     with open(path, "rb", buffering=0) as stream:
         return stream.readall()
+
+
+def count_wakeups(pid: int, thread_id: int) -> int | None:
+    """Return how often a thread has gone to sleep, or None if it is not in that process or the kernel does not say."""
+    try:
+        with open(f"/proc/{pid}/task/{thread_id}/status", "rb") as status:
+            match = re.search(rb"^voluntary_ctxt_switches:\s*(\d+)", status.read(), re.MULTILINE)
+    except OSError:
+        return None
+    return None if match is None else int(match[1])

@@ -10,7 +10,7 @@ from tests.support.flow_bodies import diagnostics_of, simulate_without_warnings,
 
 PARAMS = "n: int = 2, ns: list[int] = [1, 2], maybe: list[int] | None = None, text: str | None = None"
 HEAD = """
-import inspect
+import dataclasses, inspect
 @task
 def parse(text: str) -> dict: return json.loads(text)
 
@@ -28,6 +28,14 @@ def above() -> None: ...
 @task
 @logged
 def injected(database) -> None: ...
+
+@dataclasses.dataclass
+class Payment:
+    cents: int
+    def __post_init__(self): assert self.cents >= 0
+
+@flow
+async def payment(): await signal("paid", returns=Payment)
 
 class Steps:
     def pairs(self, read):
@@ -133,6 +141,7 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR608", 'carry={"k": …}', CARRY, 3),
     ("GR609", 'expression("item")', "return Steps().pairs(«None→lambda: expression('item')»)", [[[1, 3]]]),
     ("GR610", "above all others", "return ran(«below→above»())", True),
+    ("GR613", "async sub-flow", "return ran(«signal('paid', returns=Payment)→payment()»)", True),
     ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1').catch({SUBCLASS}, to=value(0)))", True),
     ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1', retry=Retry(on=[{SUBCLASS}])))", True),
     (

@@ -74,6 +74,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "tokens": lambda graft, run: graft.tokens(graft.wall_time()),
     "stored_output": lambda graft, run: graft.stored_output(run, "value"),
     "summary": lambda graft, run: graft.summary(run),
+    "uses_bundle": lambda graft, run: graft.uses_bundle("0" * 64),
     "wall_time": lambda graft, run: graft.wall_time(),
     "last_event_at": lambda graft, run: graft.last_event_at(),
 }

@@ -20,13 +20,14 @@ import os
 import re
 import signal
 import struct
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import IO, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from graft.ids import StepKey
+from graft.platform.files import anonymous_file
+from graft.platform.processes import count_wakeups
 
 ROW: Final = struct.Struct("=qqqqqd")  # the thread, the step's key, the attempt's token and the time limit
 ROWS: Final = 256  # a flow that finds none free runs without one
@@ -38,7 +39,6 @@ HOLDER_WAKEUPS: Final = 0.1  # as a fraction of those; the GIL's holder may wake
 
 _EMPTY_ROW: Final = bytes(ROW.size)
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)  # as `faulthandler` writes it
-_WAKEUPS: Final = re.compile(rb"^voluntary_ctxt_switches:\s*(\d+)", re.MULTILINE)
 
 
 # The host's side
@@ -91,7 +91,7 @@ class FlowTable:
     """The table of one host, whose `file` is for `attach`. Raises OSError."""
 
     def __init__(self) -> None:
-        self.file = _anonymous_file()
+        self.file = anonymous_file("graft-flows")
         self.file.truncate(TABLE_BYTES)
         self._samples: dict[RunningFlow, tuple[int, int]] = {}  # the wakeups of its thread and of the main thread
 
@@ -108,8 +108,8 @@ class FlowTable:
         for flow in self._read_rows():
             if frozen_seconds <= flow.limit_seconds:
                 continue
-            wakeups = _count_wakeups(pid, flow.thread_id)
-            witness = _count_wakeups(pid, pid)
+            wakeups = count_wakeups(pid, flow.thread_id)
+            witness = count_wakeups(pid, pid)
             if wakeups is None or witness is None:
                 continue
             earlier_wakeups, earlier_witness = samples.get(flow, (wakeups, witness))
@@ -134,22 +134,6 @@ class FlowTable:
         """Return the file, line and function of each frame that the host has written, outermost first."""
         text = os.pread(self.file.fileno(), MAX_STACK_BYTES, TABLE_BYTES).decode("ascii", "replace")
         return [(_unescape(file), int(line[:9]), _unescape(name)) for file, line, name in _FRAME.findall(text)][::-1]
-
-
-def _anonymous_file() -> IO[bytes]:
-    if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("graft-flows"), "r+b", buffering=0)
-    return tempfile.TemporaryFile(buffering=0)
-
-
-def _count_wakeups(pid: int, thread_id: int) -> int | None:
-    """Return how often a thread has gone to sleep, or None if it is not in that process or the kernel does not say."""
-    try:
-        with open(f"/proc/{pid}/task/{thread_id}/status", "rb") as status:
-            match = _WAKEUPS.search(status.read())
-    except OSError:
-        return None
-    return None if match is None else int(match[1])
 
 
 def _unescape(text: str) -> str:

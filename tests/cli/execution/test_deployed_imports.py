@@ -17,8 +17,8 @@ FLOW = """
         return await rate()
 """
 IMPORTS = {
-    "at the top": ("sys.path.append(os.environ['LIBRARY']); import rates", "pass"),
-    "in a task": ("sys.path.append(os.path.join(os.path.dirname(__file__), '../library'))", "import rates"),
+    "at the top": ("sys.path.append(os.environ['LIBRARY']); import outside_rates", "pass"),
+    "in a task": ("sys.path.append(os.path.join(os.path.dirname(__file__), '../library'))", "import outside_rates"),
 }
 
 
@@ -27,7 +27,7 @@ def test_a_module_outside_the_bundle_is_reported_until_it_is_included(graft, wri
     top, body = IMPORTS[place]
     write("project/flows/quotes.py", FLOW.format(top=top, body=body))
     write("project/flows/sibling.py", "")
-    module = write("project/library/rates.py", "RATE = 2")
+    module = write("project/library/outside_rates.py", "RATE = 2")
     monkeypatch.setenv("LIBRARY", str(module.parent))
     result = graft("deploy", "project/flows/quotes.py")
     assert result.code == 0, result.err
