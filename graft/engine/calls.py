@@ -6,6 +6,7 @@ An async flow is a body scope whose block ends with the flow's function. The fun
 that an attempt may settle as `suspended`, with the calls that the coroutine is waiting for. Each call becomes a sibling
 step. When one finishes, the scope appends an event to its journal (`graft.engine.journal`) and queues the function
 again. User code never runs here, and an activation is fenced and recorded atomically like any attempt.
+`graft.plan.calls` follows one await all the way; the part here is `settle`, `_start_call`, `call_finished` and `wake`.
 
 A failed call does not fail the scope, and a cancelled scope does not cancel its calls. Both are events, and the
 function decides what follows. Only if it cannot, because it is parked or out of time, does the scope take over.
@@ -58,7 +59,7 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
-from graft.plan.calls import HISTORY_VERSION, Activation, NewCall, decode_activation, is_irrevocable
+from graft.plan.calls import HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
     AWAITING,
     CANCELLED_BY_FLOW,
@@ -73,40 +74,58 @@ from graft.statuses import (
 )
 
 MAX_REASON: Final = 200
+"""The most characters in the reason of a function's step."""
 
 
 def history_of(scope: Scope) -> History:
+    """Return the history of a scope that is known to be an async flow."""
     assert scope.history is not None, f"{scope} is not an async flow"
     return scope.history
 
 
-def update(s: State, scope: Scope, **changes: object) -> None:
+def _set_history(s: State, scope: Scope, history: History) -> None:
+    """Replace the history of a scope.
+
+    Derive `history` from a fresh `history_of`, because most functions here change it, `append` among them.
+    """
     s.edit(scope)
-    scope.history = history_of(scope)._replace(**changes)  # type: ignore[arg-type]
+    scope.history = history
 
 
 def function_of(s: State, scope: Scope) -> Step | None:
+    """Return the step of the flow's function, if it has been created."""
     return s.step_in(scope, s.graph_of(scope).body[-1])
 
 
 def append(s: State, scope: Scope, entry: Entry) -> None:
+    """Add an entry to a scope's journal, and store it.
+
+    The function gets it in a later page, from `graft.engine.driver.activations.ActivationLookup.read_page`.
+    """
     journal = s.edit_journal(scope)
-    s.write("values", value_key(scope.run, scope.no, len(journal.entries), ENTRY), encode_row(entry))
+    index = len(journal.entries)
+    s.write("values", value_key(scope.run, scope.no, index, ENTRY), encode_row(entry))
     journal.append(entry)
-    update(s, scope, length=len(journal.entries))
+    _set_history(s, scope, history_of(scope)._replace(length=len(journal.entries)))
 
 
-def start_epoch(s: State, scope: Scope, journal: Journal, entries: Iterable[Entry], **changes: object) -> None:
-    """Replace a scope's journal with one that has no entries yet, and append `entries` to that."""
+def start_epoch(s: State, scope: Scope, history: History, journal: Journal, entries: Iterable[Entry]) -> None:
+    """Replace a scope's journal with one that has no entries yet, and append `entries` to that.
+
+    The scope's history becomes `history`, in its next epoch and without what referred to the old entries.
+    """
     s.set_journal(scope, journal)
-    update(s, scope, epoch=history_of(scope).epoch + 1, consumed=0, failed_at=0, receipts=(), length=0, **changes)
+    history = history._replace(epoch=history.epoch + 1, consumed=0, failed_at=0, receipts=(), length=0)
+    _set_history(s, scope, history)
     for entry in entries:
         append(s, scope, entry)
 
 
 def start_entry(s: State) -> Entry:
     """Return the first entry of a new history, with the latest version that every member can replay."""
-    return Entry("start", HISTORY_VERSION if s.meta.rules >= 10 else 0, s.meta.clock)
+    if s.meta.rules < 10:
+        return Entry("start", 0, s.meta.clock)
+    return Entry("start", HISTORY_VERSION, s.meta.clock)
 
 
 def begin(s: State, scope: Scope) -> None:
@@ -114,178 +133,278 @@ def begin(s: State, scope: Scope) -> None:
     s.edit(scope)
     if scope.history is None:
         first = len(s.graph_of(scope).nodes)
-        scope.history, journal = History(first=first, end=first, swept=first), Journal(first)
+        scope.history = History(first=first, end=first, swept=first)
+        journal = Journal(first)
     else:
-        journal = s.journal_of(scope).copy(())
-    start_epoch(s, scope, journal, [start_entry(s)], seen=0, is_rewound=False, has_overrides=False)
+        journal = s.journal_of(scope).copy(entries=())
+    history = history_of(scope)._replace(seen=0, is_rewound=False, has_overrides=False)
+    start_epoch(s, scope, history, journal, [start_entry(s)])
 
 
 # Activations
 
 
 def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
-    """Record an activation that was not interrupted."""
+    """Record an activation that was not interrupted.
+
+    This handles the agenda item `steps.ACTIVATED`, which `steps.settle` adds once it has checked the command's fencing
+    token. `graft.engine.driver.activations.Activations.validate` has checked the activation before it entered the log.
+    """
     step, command = item
     scope = s.scope_of(step)
     history = history_of(scope)
-    activation = None if command.adds is None else decode_activation(command.adds)
-    if history.swept < history.first and activation is not None:
-        _sweep(s, scope)
-    if activation is not None and activation.epoch == history.epoch:
-        interaction.record_activation(s, s.run_of(scope), activation)
-    if activation is None:
+    if command.adds is None:
         _give_up(s, scope, step, command)
-    elif activation.epoch != history.epoch:
+        return
+
+    activation = decode_activation(command.adds)
+    if history.swept < history.first:
+        _sweep(s, scope)
+    if activation.epoch != history.epoch:
+        # The activation read a journal that has since been replaced. It is repeated, and does not count as an attempt.
         step.attempt -= 1
         s.move(step, "suspend", AWAITING)
         steps.enqueue(s, step)
-    elif command.status == SUSPENDED:
+        return
+
+    interaction.record_activation(s, s.run_of(scope), activation)
+    if command.status == SUSPENDED:
         _suspend(s, scope, step, activation)
     elif command.status == "succeeded":
-        update(s, scope, seed=activation.seed)
-        if activation.restarts:
-            s.write("values", value_key(scope.run, scope.no, NONE, ARGUMENTS), command.value)
-        warning = command.reason if s.meta.rules >= 10 and command.reason.startswith(WARNING_PREFIX) else ""
-        steps.finish(s, step, "succeeded", RESTARTED if activation.restarts else warning, value=command.value)
+        _record_return(s, scope, step, command, activation)
     else:
-        update(s, scope, failed_at=activation.failed_at, seed=activation.seed)
-        status, error = "cancelled" if command.error is None else "failed", command.error
-        reason = scope.reason if error is None else f"{error.type}: {error.title}"[:MAX_REASON]
-        steps.finish(s, step, status, reason, error=error)
+        _record_exception(s, scope, step, command, activation)
+
+
+def _record_return(s: State, scope: Scope, step: Step, command: AttemptSettled, activation: Activation) -> None:
+    """Finish a function that has returned, or that restarts."""
+    _set_history(s, scope, history_of(scope)._replace(seed=activation.seed))
+    reason = ""
+    if activation.restarts:
+        s.write("values", value_key(scope.run, scope.no, NONE, ARGUMENTS), command.value)
+        reason = RESTARTED
+    elif s.meta.rules >= 10 and command.reason.startswith(WARNING_PREFIX):
+        reason = command.reason
+    steps.finish(s, step, "succeeded", reason, value=command.value)
+
+
+def _record_exception(s: State, scope: Scope, step: Step, command: AttemptSettled, activation: Activation) -> None:
+    """Finish a function that has raised an exception. If the command has no error, that was its cancellation."""
+    _set_history(s, scope, history_of(scope)._replace(failed_at=activation.failed_at, seed=activation.seed))
+    error = command.error
+    if error is None:
+        steps.finish(s, step, "cancelled", scope.reason, error=None)
+    else:
+        reason = f"{error.type}: {error.title}"
+        steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)
 
 
 def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> None:
     """Handle a function that cannot run or replay. It is parked, unless it has done nothing or is being cancelled."""
-    assert command.error is not None, f"{step} failed without an error"
-    summary = f"{command.error.type}: {command.error.title}"
+    error = command.error
+    assert error is not None, f"{step} failed without an error"
     if scope.status != "running" or not s.journal_of(scope).calls:
-        steps.finish(s, step, "failed", summary[:MAX_REASON], error=command.error)
+        reason = f"{error.type}: {error.title}"
+        steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)
         return
-    step.error, step.is_resumed = command.error, False
-    steps.park(s, step, f"{GAVE_UP}: {command.error.title}"[:MAX_REASON])
+    step.error = error
+    step.is_resumed = False
+    reason = f"{GAVE_UP}: {error.title}"
+    steps.park(s, step, reason[:MAX_REASON])
 
 
 def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None:
+    """Record the calls and cancellations of an activation, and suspend the function until the next event."""
     journal = s.edit_journal(scope)
     for digest, data in activation.templates.items():
         if digest not in journal.templates:
-            journal.templates[digest] = graph = template_graph(bytes(data))
-            s.write("values", template_key(scope.run, digest), bytes(data))
-            pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
+            _add_template(s, scope, journal, digest, bytes(data))
     for ordinal, data in activation.conversions.items():
         s.write("values", value_key(scope.run, scope.no, ordinal, CONVERTED), bytes(data))
         append(s, scope, Entry("convert", ordinal))
-    _cancel_calls(s, scope, activation.cancels)  # first, so that new waits receive the signals that these return
-    removed = _removed_calls(journal) if history_of(scope).has_removed else {}
+
+    # Cancellations come first, so that new waits receive the signals that cancelled ones return.
+    _cancel_calls(s, scope, activation.cancels)
+    removed: _RemovedCalls = {}
+    if history_of(scope).has_removed:
+        removed = _removed_calls(journal)
     for new in activation.calls:
         _start_call(s, scope, new, removed)
-    update(
-        s,
-        scope,
+
+    history = history_of(scope)
+    history = history._replace(
         end=journal.end,
         seen=activation.seen,
         consumed=activation.consumed,
         seed=activation.seed,
-        is_rewound=history_of(scope).is_rewound and activation.seen < history_of(scope).seen,
+        is_rewound=history.is_rewound and activation.seen < history.seen,
         has_removed=any(removed.values()),
-        receipts=tuple(receipt for receipt in history_of(scope).receipts if receipt.position > activation.seen),
+        receipts=tuple(receipt for receipt in history.receipts if receipt.position > activation.seen),
     )
+    _set_history(s, scope, history)
     answers.offer_soon(s, s.run_of(scope))
-    is_idle = activation.seen == journal.events
-    step.lost, step.is_resumed = (
-        0,
-        not is_idle or bool(activation.calls or activation.cancels) or _has_attempts(s, scope),
-    )
-    s.move(step, "suspend", f"{AWAITING}{activation.waits_at}"[:MAX_REASON])
-    if not is_idle:
+
+    # Events may have arrived while the activation ran, or just now, from calls that finished at once.
+    has_unseen_events = activation.seen != journal.events
+    has_acted = bool(activation.calls or activation.cancels)
+    step.lost = 0
+    step.is_resumed = has_unseen_events or has_acted or _has_attempts(s, scope)
+    reason = f"{AWAITING}{activation.waits_at}"
+    s.move(step, "suspend", reason[:MAX_REASON])
+    if has_unseen_events:
         wake(s, scope)
+
+
+def _add_template(s: State, scope: Scope, journal: Journal, digest: int, data: bytes) -> None:
+    """Store a template, and declare those of its pools that do not exist yet."""
+    graph = template_graph(data)
+    journal.templates[digest] = graph
+    s.write("values", template_key(scope.run, digest), data)
+    new_pools = [(name, pool) for name, pool in pools.declared(graph).items() if name not in s.pools]
+    pools.declare(s, new_pools)
 
 
 def _has_attempts(s: State, scope: Scope) -> bool:
     """Return whether a call will soon cause an event. If none does, watchers must be told that the function waits."""
-    children = (s.steps[scope.run, scope.no, ordinal] for ordinal in s.children[scope.run, scope.no])
-    return any(step.member or step.status == "queued" for step in children)
+    for ordinal in s.children[scope.run, scope.no]:
+        step = s.steps[scope.run, scope.no, ordinal]
+        if step.member or step.status == "queued":
+            return True
+    return False
 
 
 def wake(s: State, scope: Scope) -> None:
-    """Queue the function if it is suspended. If it is running, its outcome will show whether it has to run again."""
-    if (step := function_of(s, scope)) is not None and step.is_suspended:
-        s.edit(step)
-        step.attempt -= 1
-        steps.enqueue(s, step)
+    """Queue the function if it is suspended. If it is running, its outcome will show whether it has to run again.
+
+    The scheduler takes the step from its queue and emits a `StartAttempt`. The member that runs it continues in
+    `graft.engine.driver.attempts.Attempts.start`, and gives the attempt an `ActivationLookup` with the next page.
+    """
+    function = function_of(s, scope)
+    if function is not None and function.is_suspended:
+        s.edit(function)
+        # Starting the step counts an attempt, but all its activations belong to the same one.
+        function.attempt -= 1
+        steps.enqueue(s, function)
 
 
 def replay(s: State, scope: Scope) -> None:
     """Have the function replay its journal, because its code has changed."""
-    update(s, scope, epoch=history_of(scope).epoch + 1, consumed=0)
-    if (step := function_of(s, scope)) is not None and s.is_parked(step):
-        steps.renew(s, step, s.run_of(scope).reason)
+    history = history_of(scope)
+    _set_history(s, scope, history._replace(epoch=history.epoch + 1, consumed=0))
+    function = function_of(s, scope)
+    if function is not None and s.is_parked(function):
+        steps.renew(s, function, s.run_of(scope).reason)
     wake(s, scope)
 
 
 # Calls
 
-_Removed = dict[str, list[int]]
+_RemovedCalls = dict[str, list[int]]
+"""The ordinals of the calls that a retry has removed, in ascending order, by the name of their node."""
 
 
-def _removed_calls(journal: Journal) -> _Removed:
-    by_name: _Removed = {}
+def _removed_calls(journal: Journal) -> _RemovedCalls:
+    """Return the removed calls that the function has not made again."""
+    removed: _RemovedCalls = {}
     for ordinal in journal.removed():
-        by_name.setdefault(journal.calls[ordinal].call.name, []).append(ordinal)
-    return by_name
+        name = journal.calls[ordinal].call.name
+        removed.setdefault(name, []).append(ordinal)
+    return removed
 
 
-def _start_call(s: State, scope: Scope, new: NewCall, removed: _Removed) -> None:
-    """Create the step of a call.
+def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) -> None:
+    """Record a call, and create its step. When that step ends, `graft.engine.scopes` calls `call_finished`.
 
     If a retry has removed an equal call, this one takes its place, and with it the idempotency key and any evidence of
     an effect. A call with other arguments must not reuse that key. If the retry has kept the step of the equal call,
     this one finishes at once.
     """
-    journal, call = s.journal_of(scope), new.call
+    journal = s.journal_of(scope)
+    call = new.call
     if s.meta.rules < 10:
         # An older member drops these fields, and all members must retry alike.
         call = replace(call, unwinds=None, python=0, drew_at=0, names=())
+
     namesakes = removed.get(call.name, [])
-    equals = (ordinal for ordinal in namesakes if journal.calls[ordinal].call.digest == call.digest)
-    ordinal = next((i for i in equals if not (new.cancelled_at and journal.is_kept(i))), journal.end)
-    is_kept = journal.is_kept(ordinal)
-    if ordinal == journal.end:
-        key_suffix = s.run_of(scope).key_suffix
-        name = journal.unique_name(call.name, s.graph_of(scope).ordinals, history_of(scope).restarts)
-        if bytes(new.arguments) != b"{}":
-            s.write("values", value_key(scope.run, scope.no, ordinal, ARGUMENTS), bytes(new.arguments))
+    ordinal = _find_equal_call(journal, new, namesakes)
+    if ordinal is None:
+        ordinal = _record_new_call(s, scope, call, bytes(new.arguments))
+        superseded = namesakes
     else:
         namesakes.remove(ordinal)
-        name, previous = journal.calls[ordinal].name, s.steps.get((scope.run, scope.no, ordinal))
-        key_suffix = journal.calls[ordinal].key_suffix
-        if is_kept or (previous is not None and previous.child != NONE):  # those records depend on their plan
-            call = replace(call, template=journal.calls[ordinal].call.template)
-        if not is_kept:
-            _forget_conversion(s, (scope.run, scope.no, ordinal))
-        namesakes = []
-    _store_call(s, scope, ordinal, NamedCall(name, call, key_suffix=key_suffix))
-    append(s, scope, Entry("call", ordinal))
-    if is_kept:
-        step = s.steps[scope.run, scope.no, ordinal]
-        s.edit(step)  # The next drain evicts it.
-        call_finished(s, scope, step)
-        return
+        is_kept = journal.is_kept(ordinal)
+        _record_repeated_call(s, scope, ordinal, call)
+        if is_kept:
+            step = s.steps[scope.run, scope.no, ordinal]
+            # Marking the step as edited makes the next drain evict it from memory.
+            s.edit(step)
+            call_finished(s, scope, step)
+            return
+        superseded = []
+
     step = steps.create(s, scope, ordinal)
     if new.cancelled_at:
         _cancel_calls(s, scope, [(ordinal, new.cancelled_at)])
-    if step.status in FINAL:
-        return
+    if step.status not in FINAL:
+        _start_step(s, scope, step, superseded)
+
+
+def _find_equal_call(journal: Journal, new: NewCall, namesakes: Iterable[int]) -> int | None:
+    """Return the ordinal of the first removed call whose place a new call can take, or None."""
+    for ordinal in namesakes:
+        if journal.calls[ordinal].call.digest != new.call.digest:
+            continue
+        # A call that is already cancelled must not use up a kept result.
+        if new.cancelled_at and journal.is_kept(ordinal):
+            continue
+        return ordinal
+    return None
+
+
+def _record_new_call(s: State, scope: Scope, call: Call, arguments: bytes) -> int:
+    """Add a call to the journal under the next ordinal, and return that."""
+    journal = s.journal_of(scope)
+    ordinal = journal.end
+    name = journal.unique_name(call.name, s.graph_of(scope).ordinals, history_of(scope).restarts)
+    if arguments != b"{}":
+        s.write("values", value_key(scope.run, scope.no, ordinal, ARGUMENTS), arguments)
+    _store_call(s, scope, ordinal, NamedCall(name, call, key_suffix=s.run_of(scope).key_suffix))
+    append(s, scope, Entry("call", ordinal))
+    return ordinal
+
+
+def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call) -> None:
+    """Add a call to the journal in place of a removed one, whose name, arguments and idempotency keys it takes."""
+    previous = s.journal_of(scope).calls[ordinal]
+    step = s.steps.get((scope.run, scope.no, ordinal))
+    has_scope = step is not None and step.child != NONE
+    if previous.is_kept or has_scope:
+        # The records of a kept step or of a sub-flow depend on the plan that they were made with.
+        call = replace(call, template=previous.call.template)
+    if not previous.is_kept:
+        _forget_conversion(s, (scope.run, scope.no, ordinal))
+    _store_call(s, scope, ordinal, NamedCall(previous.name, call, key_suffix=previous.key_suffix))
+    append(s, scope, Entry("call", ordinal))
+
+
+def _start_step(s: State, scope: Scope, step: Step, superseded: Iterable[int]) -> None:
+    """Start the step of a call. `superseded` has the removed calls of its node, if it took the place of none."""
+    call = s.journal_of(scope).calls[step.ordinal].call
     if not call.template:
-        steps.start_timer(s, step, call.sleep_ms, DEADLINE if call.is_timeout else SLEEPING)
-    elif s.node_of(step).effect == "once" and any(_had_effect(s, scope, other) for other in namesakes):
-        s.move(step, "join")  # its check would look for another idempotency key, so only a user can decide
+        reason = DEADLINE if call.is_timeout else SLEEPING
+        steps.start_timer(s, step, call.sleep_ms, reason)
+    elif s.node_of(step).effect == "once" and any(_had_effect(s, scope, other) for other in superseded):
+        # The step's check would look for another idempotency key, so only a user can decide.
+        s.move(step, "join")
         s.move(step, "doubt", EARLIER_GENERATION)
         s.call_hook("waiting", s.run_of(step), step)
-    elif _signal_of(s, step):  # it needs no decision, so all the waits of an activation start together
+    elif _signal_of(s, step):
+        # A wait for a signal needs no decision, so all the waits of an activation start together. The agenda passes
+        # it to `answers.start_wait`.
         s.move(step, "join")
         step.started_wall = s.meta.clock
-        s.agenda.append((steps.WAIT, (step, Decision(scope.no, ordinal, "wait"))))
+        decision = Decision(scope.no, step.ordinal, "wait")
+        s.agenda.append((steps.WAIT, (step, decision)))
     elif _is_too_late(s, step):
         s.move(step, "join")
         step.started_wall = s.meta.clock
@@ -302,14 +421,18 @@ def _forget_conversion(s: State, key: StepKey) -> None:
 
 
 def _store_call(s: State, scope: Scope, ordinal: int, named: NamedCall) -> None:
+    """Put a call in `Journal.calls`, and write its row."""
     s.replace_call(scope, ordinal, named)
     s.write("values", value_key(scope.run, scope.no, ordinal, CALL), encode_row(named))
 
 
 def set_kept(s: State, scope: Scope, ordinal: int, *, is_kept: bool) -> None:
     """Record whether a retry keeps the step of a call that it removes. Other steps are ignored."""
-    if scope.history is not None and s.journal_of(scope).is_kept(ordinal) != is_kept:
-        _store_call(s, scope, ordinal, replace(s.journal_of(scope).calls[ordinal], is_kept=is_kept))
+    if scope.history is None:
+        return
+    journal = s.journal_of(scope)
+    if journal.is_kept(ordinal) != is_kept:
+        _store_call(s, scope, ordinal, replace(journal.calls[ordinal], is_kept=is_kept))
 
 
 def _is_too_late(s: State, step: Step) -> bool:
@@ -317,27 +440,41 @@ def _is_too_late(s: State, step: Step) -> bool:
     node = s.node_of(step)
     if s.meta.rules < 10 or isinstance(node.action, WaitAction) or step.may_have_effect or step.child != NONE:
         return False
-    return 0 in (node.timeout_ms, node.total_timeout_ms)
+    return node.timeout_ms == 0 or node.total_timeout_ms == 0
 
 
 def _signal_of(s: State, step: Step) -> str:
+    """Return the name of the signal that a step waits for, or an empty string."""
     action = s.node_of(step).action
-    return action.signal if isinstance(action, WaitAction) else ""
+    if isinstance(action, WaitAction):
+        return action.signal
+    return ""
 
 
 def _had_effect(s: State, scope: Scope, ordinal: int) -> bool:
+    """Return whether a removed call may have had its effect."""
     step = s.steps.get((scope.run, scope.no, ordinal))
-    return step is not None and (step.may_have_effect or s.journal_of(scope).is_kept(ordinal))
+    if step is None:
+        return False
+    return step.may_have_effect or s.journal_of(scope).is_kept(ordinal)
 
 
 def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) -> None:
     """Cancel calls for the function. If one has its effect all the same, that is undone when the flow ends."""
-    journal, receipts, returned = s.journal_of(scope), history_of(scope).receipts, list[Receipt]()
-    reason = scope.reason if scope.status == "cancelling" else CANCELLED_BY_FLOW
+    journal = s.journal_of(scope)
+    receipts = history_of(scope).receipts
+    reason = CANCELLED_BY_FLOW
+    if scope.status == "cancelling":
+        reason = scope.reason
+
+    returned: list[Receipt] = []
     for ordinal, position in cancels:
         append(s, scope, Entry("cancel", ordinal, position))
-        returned += (receipt for receipt in receipts if receipt.ordinal == ordinal)
-        if (step := s.step_in(scope, ordinal)) is None:
+        for receipt in receipts:
+            if receipt.ordinal == ordinal:
+                returned.append(receipt)
+        step = s.step_in(scope, ordinal)
+        if step is None:
             continue
         if ordinal in journal.undoable and not is_irrevocable(s.node_of(step)):
             s.edit(step)
@@ -345,29 +482,46 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
         if step.status in FINAL:
             continue
         if s.is_open(step) or step.status == "uncertain":
+            # The agenda passes the step to `graft.engine.scopes.cancel_step`.
             s.agenda.append((steps.CANCEL, (step, reason)))
         else:
             steps.cancel(s, step, reason)
+
     if returned:
-        update(s, scope, receipts=tuple(receipt for receipt in receipts if receipt not in returned))
-        answers.put_back(s, s.run_of(scope), [BufferedAnswer(*receipt[2:]) for receipt in sorted(returned)])
+        # These waits were answered, but the function cancelled them before it saw that. Their signals go back to the
+        # buffer, in the order in which they were received.
+        remaining = tuple(receipt for receipt in receipts if receipt not in returned)
+        _set_history(s, scope, history_of(scope)._replace(receipts=remaining))
+        returned.sort()
+        signals = [BufferedAnswer(receipt.to, receipt.number, receipt.digest, receipt.why) for receipt in returned]
+        answers.put_back(s, s.run_of(scope), signals)
 
 
 def call_finished(s: State, scope: Scope, step: Step) -> None:
-    """Pass the end of a call to the function, unless that has finished or does not wait for it."""
-    function, journal, signal = function_of(s, scope), s.journal_of(scope), _signal_of(s, step)
-    if signal:  # another flow may be next in line for it
+    """Pass the end of a call to the function, unless that has finished or does not wait for it.
+
+    The order of these events in the journal decides every race, in the first execution and in each replay.
+    """
+    function = function_of(s, scope)
+    journal = s.journal_of(scope)
+    signal = _signal_of(s, step)
+    if signal:
+        # Another flow may be next in line for this signal.
         answers.offer_soon(s, s.run_of(scope))
     if function is None or function.status in FINAL:
         return
     is_withdrawn = step.status == "cancelled" and step.reason in (CANCELLED_BY_FLOW, scope.reason)
     if is_withdrawn and journal.calls[step.ordinal].call.is_deadline:
         return
-    salt = key_choice.salt_of(s.run_of(scope)) if step.answer and signal else 0
-    append(s, scope, Entry("finish", step.ordinal, s.meta.clock, salt))
+
     if step.answer and signal:
+        salt = key_choice.salt_of(s.run_of(scope))
+        append(s, scope, Entry("finish", step.ordinal, s.meta.clock, salt))
         receipt = Receipt(journal.events, step.ordinal, signal, step.answer, step.out, step.reason)
-        update(s, scope, receipts=(*history_of(scope).receipts, receipt))
+        history = history_of(scope)
+        _set_history(s, scope, history._replace(receipts=(*history.receipts, receipt)))
+    else:
+        append(s, scope, Entry("finish", step.ordinal, s.meta.clock))
     wake(s, scope)
 
 
@@ -377,7 +531,10 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
 def request_stop(s: State, scope: Scope) -> bool:
     """Ask the function of a cancelled scope to clean up. Return False if there is no need, or it cannot."""
     function = function_of(s, scope)
-    if function is None or function.status in FINAL or s.is_parked(function) or not history_of(scope).seen:
+    if function is None or function.status in FINAL or s.is_parked(function):
+        return False
+    if not history_of(scope).seen:
+        # No activation has been recorded, so there is nothing to clean up.
         return False
     append(s, scope, Entry("stop", 0, s.meta.clock))
     wake(s, scope)
@@ -386,47 +543,74 @@ def request_stop(s: State, scope: Scope) -> bool:
 
 def release_uncertain(s: State, scope: Scope) -> None:
     """Complete the cancellations that waited for a verdict, if no function is left that could continue past them."""
-    if (parent := s.parent_of(scope)) is None or not s.may_continue(parent):
-        for step in s.steps_of_run(scope.run):
-            if step.status == "uncertain" and step.ending and not step.job and not s.may_continue(step):
-                s.agenda.append((steps.CANCEL, (step, scope.reason)))
+    parent = s.parent_of(scope)
+    if parent is not None and s.may_continue(parent):
+        return
+    for step in s.steps_of_run(scope.run):
+        if step.status == "uncertain" and step.ending and not step.job and not s.may_continue(step):
+            # The agenda passes the step to `graft.engine.scopes.cancel_step`.
+            s.agenda.append((steps.CANCEL, (step, scope.reason)))
 
 
 def is_restarting(s: State, scope: Scope) -> bool:
-    function = None if scope.history is None or scope.outcome != "succeeded" else function_of(s, scope)
+    """Return whether a scope is an async flow whose function has ended with a restart."""
+    if scope.history is None or scope.outcome != "succeeded":
+        return False
+    function = function_of(s, scope)
     return function is not None and function.reason == RESTARTED
 
 
 def restart(s: State, scope: Scope) -> None:
     """Start the next history of a scope that has no live steps."""
-    history, function = history_of(scope), function_of(s, scope)
-    assert function is not None
+    old = history_of(scope)
+    function = function_of(s, scope)
+    assert function is not None, f"{scope} restarts without a function"
+
+    # The function becomes the scope's only unfinished step.
     s.move_scope(scope, "restart")
-    scope.outcome, scope.remaining, scope.open = "", 1, 1
-    changes = {"first": history.end, "restarts": history.restarts + 1, "seen": 0, "seed": 0, "has_overrides": True}
-    start_epoch(s, scope, Journal(history.end), [start_entry(s)], has_removed=False, **changes)
+    scope.outcome = ""
+    scope.remaining = 1
+    scope.open = 1
+
+    history = old._replace(
+        first=old.end,
+        restarts=old.restarts + 1,
+        seen=0,
+        seed=0,
+        has_removed=False,
+        has_overrides=True,
+    )
+    start_epoch(s, scope, history, Journal(old.end), [start_entry(s)])
+
     s.move(function, "restart")
-    function.attempt = function.ended_wall = 0
+    function.attempt = 0
+    function.ended_wall = 0
     s.children[scope.run, scope.no][function.ordinal] = None
     steps.enqueue(s, function)
 
 
 def _sweep(s: State, scope: Scope) -> None:
     """Delete the steps of the histories before a restart. Their calls stay until their events expire."""
-    history, by_scope = history_of(scope), dict[int, list[Step]]()
+    history = history_of(scope)
+    steps_by_scope: dict[int, list[Step]] = {}
     for step in s.steps_of_run(scope.run):
-        by_scope.setdefault(step.scope, []).append(step)
-    obsolete = [step for step in by_scope[scope.no] if step.ordinal >= history.swept]
+        steps_by_scope.setdefault(step.scope, []).append(step)
+
+    # The list grows during the loop, by the steps inside each sub-flow that is deleted.
+    obsolete = [step for step in steps_by_scope[scope.no] if step.ordinal >= history.swept]
     for step in obsolete:
+        key = steps.key_of(step)
         for slot in (OUT, ARGUMENTS, RAISED, ARTIFACTS):
-            s.write("values", value_key(*steps.key_of(step), slot), None)
-        _forget_conversion(s, steps.key_of(step))
+            s.write("values", value_key(*key, slot), None)
+        _forget_conversion(s, key)
         s.delete(step)
-        if (child := s.scopes.get((step.run, step.child))) is not None:
-            obsolete += by_scope.get(child.no, ())
+        child = s.scopes.get((step.run, step.child))
+        if child is not None:
+            obsolete.extend(steps_by_scope.get(child.no, ()))
             s.write("values", value_key(child.run, child.no, NONE, PARAMS), None)
             s.children.pop((child.run, child.no), None)
             s.drop_scope(child)
+
     expiry.record_old_history(s, scope, obsolete)
-    update(s, scope, swept=history.first)
+    _set_history(s, scope, history_of(scope)._replace(swept=history.first))
     scope.retained_bound = 0

@@ -340,21 +340,40 @@ class Receipt(NamedTuple):
 
 
 class History(NamedTuple):
-    """The progress of an async flow (`graft.engine.calls`). For `seen`, `consumed` and others, see `Activation`."""
+    """The progress of an async flow (`graft.engine.calls`).
 
-    first: int  # the ordinal of its first call since the last restart
-    end: int  # the ordinal of its next call
-    swept: int  # the steps from this ordinal up to `first` have yet to be deleted
-    length: int = 0  # of its journal
+    It is stored in the flow's `Scope`, and says which rows of the `values` table make up its `Journal`.
+
+    Invariant: `swept <= first <= end`.
+    """
+
+    # The ordinal of the first call since the last restart.
+    first: int
+    # The ordinal that the next new call gets.
+    end: int
+    # The steps from this ordinal up to `first` precede a restart, and have yet to be deleted.
+    swept: int
+    # The number of entries in the journal.
+    length: int = 0
+    # This increases whenever a coroutine must not continue: at a retry, an upgrade and a restart.
     epoch: int = 0
+    # The number of restarts so far, which is part of the names of steps.
     restarts: int = 0
+    # The last position whose calls and cancellations are all in the journal.
     seen: int = 0
+    # The number of entries that the last activation of this epoch had read. The next page starts at this index.
     consumed: int = 0
+    # The seed of the flow's random numbers, or 0 until an activation has chosen it.
     seed: int = 0
+    # The position of the event that led to the function's failure, or 0. A retry cuts the journal there.
     failed_at: int = 0
-    is_rewound: bool = False  # see `JournalPage`
-    has_removed: bool = False  # a retry has removed calls that the function may make again
-    has_overrides: bool = False  # a restart has stored params
+    # True from a retry until the function has caught up with `seen`. Meanwhile it makes removed calls again.
+    is_rewound: bool = False
+    # True if a retry may have removed calls that the function has not made again. If not, no search is needed.
+    has_removed: bool = False
+    # True if a restart has stored params, which override those of the scope.
+    has_overrides: bool = False
+    # The signals that ended a call after `seen`. If the function cancels that call, its signal returns to the buffer.
     receipts: tuple[Receipt, ...] = ()
 
 

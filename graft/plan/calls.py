@@ -8,7 +8,23 @@ A call's node is in a *template*: a plan whose root has that one node, and which
 `ARGUMENTS`. Calls with the same task and options share a template.
 
 A *position* counts events, from 1. Nothing but an event lets the coroutine advance, so each call and each cancellation
-has the position of the event that caused it.
+has the position of the event that caused it. An *ordinal* identifies a call, and is the index of its step in the scope.
+An *index* counts all the entries of a journal, from 0.
+
+The path of an await
+--------------------
+1. The worker (`graft.worker.kinds.async_flows`) reports a `suspended` outcome. Its `adds` is an `Activation`, which has
+   a `NewCall` for the await.
+2. The member receives the outcome in `graft.engine.driver.attempts.Attempts.settled`, has it checked by
+   `graft.engine.driver.activations.Activations.validate`, and submits a `graft.engine.commands.AttemptSettled`.
+3. That command crosses the Raft log. Every member applies it in `graft.engine.steps.settle`, which puts it on the
+   engine's agenda for `graft.engine.calls.settle`. That appends a `call` entry to the journal and creates the step.
+4. The step runs like any other. When it ends, `graft.engine.calls.call_finished` appends a `finish` event, and
+   `graft.engine.calls.wake` puts the function back in the scheduler's queue.
+5. The scheduler emits a `graft.engine.effects.StartAttempt`. The member that it names builds the next `JournalPage` in
+   `graft.engine.driver.activations.ActivationLookup.read_page`, and the worker reads it from the variable `JOURNAL`.
+
+The structs with `array_like=True` are encoded by position, so a new field goes last and needs a default.
 """
 
 from __future__ import annotations
@@ -23,7 +39,9 @@ from graft.errors import UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.records import Block, ErrorRecord, Node
 
-ASYNC_FLOWS_SINCE: Final = 12  # the cluster version
+ASYNC_FLOWS_SINCE: Final = 12
+"""The first cluster version that supports async flows."""
+
 HISTORY_VERSION: Final = 1
 """The latest version of the rules by which a function runs. A history keeps the version that it started with.
 
@@ -31,36 +49,60 @@ A change to the order of callbacks, or to the values and exceptions that a flow 
 waiting run could take another branch when it is replayed.
 """
 
-FUNCTION_NAME: Final = "flow"  # of the function's node
-ARGUMENTS: Final = "$arguments"  # the variable with the arguments of a call
-JOURNAL: Final = "$journal"  # the variable with the `JournalPage` of an activation
+FUNCTION_NAME: Final = "flow"
+"""The name of the function's node."""
+ARGUMENTS: Final = "$arguments"
+"""The variable from which the node of a template reads the arguments of a call."""
+JOURNAL: Final = "$journal"
+"""The variable from which an activation reads its `JournalPage`."""
 
-MAX_CALLS: Final = 50_000  # in one history, including timers
+MAX_CALLS: Final = 50_000
+"""The most calls in one history, including timers."""
 WARNING_CALLS: Final = 10_000
-MAX_DEPTH: Final = 100  # of flows that await each other
-MAX_BATCH: Final = 1000  # new calls in an activation, and entries in a page
-MAX_BATCH_BYTES: Final = 4 << 20  # of their arguments and results; a batch ends with the one that exceeds it
-MAX_CAUSES: Final = 20  # failed calls in the error of a function
-MAX_NAMES: Final = 100  # in `Call.names`
-MAX_TEXT: Final = 200  # characters of a name or a source location
+"""The number of calls at which a flow is warned that its history is growing long."""
+MAX_DEPTH: Final = 100
+"""The most levels of flows that await each other."""
+MAX_BATCH: Final = 1000
+"""The most new calls in an activation, and the most entries in a page."""
+MAX_BATCH_BYTES: Final = 4 << 20
+"""The size of the arguments or results in such a batch. A batch ends with the item that exceeds it."""
+MAX_CAUSES: Final = 20
+"""The most failed calls that the error of a function lists."""
+MAX_NAMES: Final = 100
+"""The most pairs in `Call.names`."""
+MAX_TEXT: Final = 200
+"""The most characters in a name or a source location."""
 
-CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."  # the `doc` of such a step
+CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."
+"""The `doc` of the step that repeats a wait, because its signal had the wrong type."""
 
-REQUEST_PREFIX: Final = "request:"  # of the signal name and the answer id of a request
+REQUEST_PREFIX: Final = "request:"
+"""The prefix of the signal name and of the answer id of a request."""
 REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
-MAX_REQUEST_ID: Final = 200  # characters
-MAX_PUBLISHED_BYTES: Final = 256 << 10  # of a run's state
-MAX_REPLY_BYTES: Final = 1 << 20  # of the replies to one event, and of those in one activation
-MAX_CONVERTED_BYTES: Final = 1 << 20  # of a converted message, and of those in one activation
+"""The pattern of a valid name for a request."""
+MAX_REQUEST_ID: Final = 200
+"""The most characters in the id of a request."""
+MAX_PUBLISHED_BYTES: Final = 256 << 10
+"""The size limit of a run's published state."""
+MAX_REPLY_BYTES: Final = 1 << 20
+"""The size limit of the replies to one event, and of those in one activation."""
+MAX_CONVERTED_BYTES: Final = 1 << 20
+"""The size limit of a converted message, and of those in one activation."""
 MAX_CHUNK_BYTES: Final = 64 << 10
+"""The size limit of one chunk of a stream."""
 MAX_ATTEMPT_CHUNK_BYTES: Final = 16 << 20
-MAX_SENT_DEPTH: Final = 100  # the nesting of a published field, a reply or a chunk
+"""The size limit of all the chunks that one attempt emits."""
+MAX_SENT_DEPTH: Final = 100
+"""The deepest nesting of a published field, a reply or a chunk."""
 
 OLD_KEYS: Final = "old"
 NEW_KEYS: Final = "new"
-KEY_CHOICES: Final = (OLD_KEYS, NEW_KEYS)  # see `graft.engine.operations.key_choice`
-NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"  # the note of a manual pause
+KEY_CHOICES: Final = (OLD_KEYS, NEW_KEYS)
+"""The idempotency keys that an operator can choose after a restore (`graft.engine.operations.key_choice`)."""
+NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"
+"""The note of the pause in which a run waits for that choice."""
 
+# An activation comes from a process that runs user code, so decoding it checks these bounds.
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 
@@ -84,6 +126,7 @@ def needs_coroutine(node: Node) -> bool:
 
 
 def is_async(block: Block) -> bool:
+    """Return whether a block is that of an async flow."""
     return bool(block.nodes) and is_function(block.nodes[-1])
 
 
@@ -96,14 +139,16 @@ def is_irrevocable(node: Node) -> bool:
 
 
 def invalid_request_name(name: object) -> UsageError:
+    """Return the error for a name that does not match `REQUEST_NAME`."""
     hint = "use a letter followed by up to 63 letters, digits, `_` or `-`"
     return UsageError(f"{name!r:.80} is not a valid name for a request", hint=hint)
 
 
 def sending_command(run_id: str, signal: str) -> str:
     """Return the command that sends what a wait is for: a signal or a request."""
-    verb = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
-    return f"graft {verb} {run_id} {signal.removeprefix(REQUEST_PREFIX)}"
+    if signal.startswith(REQUEST_PREFIX):
+        return f"graft request {run_id} {signal.removeprefix(REQUEST_PREFIX)}"
+    return f"graft signal {run_id} {signal}"
 
 
 def choose_keys_hint(run_id: str) -> str:
@@ -115,28 +160,42 @@ def choose_keys_hint(run_id: str) -> str:
 
 
 def published_size(fields: Mapping[str, bytes | msgspec.Raw]) -> int:
+    """Return the size of published fields, as `MAX_PUBLISHED_BYTES` counts it."""
     return sum(len(name.encode()) + len(value) for name, value in fields.items())
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A call of a task, a flow or a built-in step. Replay recognizes it by `name` and `digest`."""
 
-    name: Text  # of its node
-    digest: Number  # of its arguments
-    template: Number  # the digest of its template; 0 for a timer
-    cause: Number  # a position
-    branch: Number = 0  # the asyncio task that made it, in order of creation
-    line: Text = ""  # `file:number`
-    nursery: Text = ""  # the enclosing nurseries, outermost first and separated by spaces: `file:number#occurrence`
-    after: tuple[Number, ...] = ()  # the ordinals of the calls that its branch last waited for
-    sleep_ms: Number = 0  # of a timer
-    is_deadline: bool = False  # a timer of the event loop, whose cancellation needs no confirmation
-    summary: Text = ""  # its arguments, for messages
+    # The name of its node, which is usually that of the task.
+    name: Text
+    # The digest of its arguments. Options such as `retry` are not part of it, so an upgrade may change them.
+    digest: Number
+    # The digest of its template, or 0 for a timer.
+    template: Number
+    # The position of the event after which the function made the call.
+    cause: Number
+    # The asyncio task that made the call. Tasks are numbered in order of creation.
+    branch: Number = 0
+    # The source location of the call, as `file:number`.
+    line: Text = ""
+    # The enclosing nurseries, outermost first and separated by spaces. Each is written `file:number#occurrence`.
+    nursery: Text = ""
+    # The ordinals of the calls that its branch last waited for.
+    after: tuple[Number, ...] = ()
+    # The duration of a timer.
+    sleep_ms: Number = 0
+    # True for a timer of the event loop. The function does not wait for its cancellation to be confirmed.
+    is_deadline: bool = False
+    # A short description of its arguments, for messages.
+    summary: Text = ""
     # The position of the event that led to the exception which its branch was handling, or `RAISED_BY_FLOW`. It is 0
     # if there was no exception, and None if the call was recorded before cluster version 13.
     unwinds: Number | None = None
-    python: Number = 0  # the version that made it, such as 311 for 3.11; 0 before cluster version 13
-    drew_at: Number = 0  # the position at which the flow last drew a random number
+    # The version of Python that made the call, such as 311 for 3.11. It is 0 before cluster version 13.
+    python: Number = 0
+    # The position at which the flow last drew a random number.
+    drew_at: Number = 0
     # What the numbers and positions in the JSON that the flow has received since its last call stood for.
     names: Annotated[tuple[tuple[Text, Text], ...], msgspec.Meta(max_length=MAX_NAMES)] = ()
 
@@ -147,90 +206,149 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class NewCall(msgspec.Struct, frozen=True, array_like=True):
-    """A call to record. `cancelled_at` is the position at which it was cancelled, if it was."""
+    """A call that the journal does not have yet. The engine gives it an ordinal and a step."""
 
+    # The part that the journal stores, and that a replay compares.
     call: Call
-    arguments: msgspec.Raw = msgspec.Raw(b"{}")  # a table of stored values
+    # A JSON table of stored values, by name. The member converts it to a row before it enters the log
+    # (`graft.engine.driver.state.call_arguments`).
+    arguments: msgspec.Raw = msgspec.Raw(b"{}")
+    # The position at which the function cancelled the call, or 0 if it has not.
     cancelled_at: Number = 0
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a request. `value` is JSON: the reply, or the reason why there is none."""
+    """The response of a flow to a request."""
 
-    id: str  # of the request's answer
+    # The id of the answer that carried the request.
+    id: str
+    # Whether the flow replied, rejected the request, or found its payload invalid.
     status: Literal["replied", "rejected", "invalid"]
+    # The reply, or the reason why there is none, as JSON.
     value: msgspec.Raw
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an activation did. It is the `adds` of the outcome, as JSON.
+    """What an activation did. It travels as JSON, in the `adds` of the outcome and then of `AttemptSettled`.
 
-    If the outcome is `suspended`, the function awaits its calls. Any other is that of the function itself.
+    If the outcome is `suspended`, the function awaits its calls. Any other is that of the function itself. On the other
+    side of the log, `graft.engine.calls.settle` decodes and records it.
     """
 
-    epoch: Number  # see `JournalPage`
-    consumed: Number = 0  # the number of entries that it has read
-    needs_page: bool = False  # it stopped for lack of the entries from `consumed` on, and nothing is to be recorded
-    seen: Number = 0  # the last position whose calls and cancellations are recorded with this activation
+    # The `JournalPage.epoch` of the journal that it read. The engine discards an activation of another epoch.
+    epoch: Number
+    # The number of entries that the coroutine has read. The next page starts at this index.
+    consumed: Number = 0
+    # True if it stopped for lack of the entries from `consumed` on. The member then starts the attempt again with that
+    # page, and records nothing (`graft.engine.driver.activations.requested_page`).
+    needs_page: bool = False
+    # The last position whose calls and cancellations are all recorded, once this activation is.
+    seen: Number = 0
+    # The seed of the flow's random numbers. The first activation of a history chooses it.
     seed: Number = 0
-    templates: dict[Number, msgspec.Raw] = {}  # those that the history does not have yet
+    # The encoded templates that the history does not have yet, by digest.
+    templates: dict[Number, msgspec.Raw] = {}
+    # The new calls, in the order in which the function made them.
     calls: tuple[NewCall, ...] = ()
-    cancels: tuple[tuple[Number, Number], ...] = ()  # ordinals and positions
-    waits_at: Text = ""  # source locations
-    failed_at: Number = 0  # the position of the event that led to the function's failure, if one did
-    restarts: bool = False  # the result holds the params of the next history
-    published: dict[str, msgspec.Raw] = {}  # see `graft.async_flows.outbox`
+    # The recorded calls that the function has cancelled, as pairs of an ordinal and a position.
+    cancels: tuple[tuple[Number, Number], ...] = ()
+    # The source locations at which the function waits, for display.
+    waits_at: Text = ""
+    # The position of the event that led to the function's failure, or 0 if none did.
+    failed_at: Number = 0
+    # True if the function restarts. Its result then holds the params of the next history.
+    restarts: bool = False
+    # The fields that the function has published, as JSON by name (`graft.async_flows.outbox`).
+    published: dict[str, msgspec.Raw] = {}
+    # Its replies to requests.
     replies: tuple[Reply, ...] = ()
-    conversions: dict[Number, msgspec.Raw] = {}  # the stored values of messages, by the ordinal of their wait
+    # The stored values that messages were converted to, by the ordinal of their wait.
+    conversions: dict[Number, msgspec.Raw] = {}
 
 
 class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
     """What a wait needs to continue after a signal of the wrong type (`graft.async_flows.signals`)."""
 
-    mismatch: str  # why the payload does not match the plan's type, if it does not
-    remaining_ms: int | None  # of the wait's timeout
+    # The reason why the payload does not match the plan's type. It is empty if the payload matches.
+    mismatch: str
+    # What is left of the wait's timeout, or None if it has none.
+    remaining_ms: int | None
 
 
 class CallDetails(msgspec.Struct, frozen=True, array_like=True):
     """What a recorded call was given, from which a replay that has diverged describes the difference."""
 
-    arguments: dict[str, Any]  # stored values
+    # The stored values of its arguments, by name.
+    arguments: dict[str, Any]
+    # Its template, as an encoded plan.
     template: str
 
 
 class PageEntry(msgspec.Struct, array_like=True):
-    """An entry of the journal, with the data that it refers to."""
+    """An entry of the journal, with the data that it refers to.
 
+    The first four fields are those of the stored `graft.engine.journal.Entry`. The others are read from the state by
+    `graft.engine.driver.activations.JournalReader`.
+    """
+
+    # What happened. See `EVENTS`.
     kind: EntryKind
-    ordinal: int = 0  # of a call; for `start`, the `HISTORY_VERSION`
-    number: int = 0  # the time of an event (Unix ms), or the position of a cancellation
-    salt: int = 0  # of a message that has new idempotency keys; the flow's further random numbers depend on it
+    # The ordinal of the call that the entry is about. For `start`, it is the `HISTORY_VERSION`.
+    ordinal: int = 0
+    # The time of an event in Unix milliseconds, or the position of a cancellation.
+    number: int = 0
+    # Nonzero for a message that has new idempotency keys. The flow's further random numbers depend on it.
+    salt: int = 0
+    # For `call`, the recorded call.
     call: Call | None = None
-    path: str = ""  # of a call's step
-    status: str = ""  # of a finished call
-    value: Any = None  # its result or its exception, in stored form; for `start`, tables of exact params
+    # For `call`, the path of its step.
+    path: str = ""
+    # For `finish`, the final status of the step.
+    status: str = ""
+    # For `finish`, the result or the exception in stored form. For `start`, a list of tables of exact params.
+    value: Any = None
+    # The error of a step that did not succeed, if it has one.
     error: ErrorRecord | None = None
+    # The reason why a step did not succeed.
     reason: str = ""
-    is_irrevocable: bool = False  # the function gets the result even if it has cancelled the call
-    request_id: str = ""  # of the answer that a wait for a request has received
-    signal: ReceivedSignal | None = None  # set if a signal has ended the call
-    converted: Any = None  # the stored value that the call's message was converted to, if that is recorded
-    details: CallDetails | None = None  # see `JournalPage.offers_details`
+    # True if the function gets the result even if it has cancelled the call.
+    is_irrevocable: bool = False
+    # The id of the request that ended the call, if one did.
+    request_id: str = ""
+    # Set if a signal ended the call.
+    signal: ReceivedSignal | None = None
+    # The stored value that the call's message was converted to, if that is recorded.
+    converted: Any = None
+    # Set only on the first entry of a requested page. See `JournalPage.offers_details`.
+    details: CallDetails | None = None
 
 
 class JournalPage(msgspec.Struct):
-    """The entries of a journal from index `start`. Within one `epoch`, a journal only grows."""
+    """Consecutive entries of a journal, which are the input of an activation.
 
+    `graft.engine.driver.activations.ActivationLookup.read_page` builds it, or `graft.engine.driver.trials` for a trial.
+    """
+
+    # Within one epoch, a journal only grows. A coroutine from another epoch must be replayed.
     epoch: int
+    # The index in the journal of the first of `entries`.
     start: int
-    length: int  # of the whole journal
+    # The number of entries in the whole journal.
+    length: int
+    # The entries from `start` on, as far as `MAX_BATCH` and `MAX_BATCH_BYTES` allow.
     entries: list[PageEntry]
-    seen: int = 0  # see `Activation`
-    seed: int = 0  # 0 until an activation has chosen it
-    is_rewound: bool = False  # a retry removed calls, which the function is expected to make again
-    identity: str = ""  # tells this journal from others with the same epoch
-    offers_details: bool = False  # if an activation requests a page that starts with a call, that entry has `details`
-    is_trial: bool = False  # the replay checks an upgrade, so a change that would have no effect is a divergence too
+    # The `Activation.seen` that was last recorded. Up to this position, the function replays what it did before.
+    seen: int = 0
+    # The seed of the flow's random numbers, or 0 until an activation has chosen it.
+    seed: int = 0
+    # True if a retry has removed calls, which the function is expected to make again.
+    is_rewound: bool = False
+    # This distinguishes the journal from others with the same epoch, such as the one before a forced failover.
+    identity: str = ""
+    # True if the member sets `PageEntry.details` when an activation requests a page that starts with a call.
+    offers_details: bool = False
+    # True if the replay checks an upgrade. A change that would have no effect is then a divergence too.
+    is_trial: bool = False
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

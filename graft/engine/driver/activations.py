@@ -5,6 +5,9 @@ host that lacks earlier ones asks for them, a page at a time. That costs no log 
 long.
 
 An activation comes from a process that runs user code, so it is validated before it enters the log.
+
+`graft.engine.driver.assignments.Assigner` uses both halves: it gives an attempt its `ActivationLookup`, and passes the
+outcome to `Activations.validate`.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 from attrs import evolve
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
@@ -25,7 +28,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import plan_graph
 from graft.engine.journal import Entry, Journal
 from graft.engine.operations.interaction import request_number
-from graft.engine.records import ARGUMENTS, CONVERTED, NONE, RAISED, Scope, Step, value_key
+from graft.engine.records import ARGUMENTS, CONVERTED, NONE, RAISED, History, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
 from graft.plan import Block, Node, Plan, encode
@@ -56,18 +59,33 @@ from graft.plan.references import decode_and_validate
 from graft.plan.spilled import decode_stored
 from graft.worker.assignment import Outcome
 
+# The name of a call becomes part of a step's path, so it must be an identifier, possibly with hyphens.
 _NAME: Final = re.compile(r"[^\W\d][\w-]*")
 _encode: Final = msgspec.json.Encoder().encode
 
 
 def requested_page(outcome: Outcome) -> int | None:
-    """Return the index from which an activation needs its journal, or None if it has something to record."""
-    if b'"needs_page"' not in (outcome.adds or b"")[:64]:
+    """Return the index from which an activation needs its journal, or None if it has something to record.
+
+    For such a request, `graft.engine.driver.attempts.Attempts.settled` queues the same attempt again with that index.
+    """
+    # The field is encoded near the start and only if it is true, so most activations need not be decoded here.
+    if outcome.adds is None or b'"needs_page"' not in outcome.adds[:64]:
         return None
     try:
-        return decode_activation(outcome.adds or b"").consumed
+        return decode_activation(outcome.adds).consumed
     except ValueError:
+        # `Activations.validate` reports the malformed activation.
         return None
+
+
+def page_variable(page: JournalPage) -> dict[str, Any]:
+    """Return a page as the value of the variable `JOURNAL`.
+
+    Variables are JSON, because they may be sent to another process. The worker converts it back to a `JournalPage`.
+    """
+    value: dict[str, Any] = msgspec.to_builtins(page, builtin_types=(msgspec.Raw,))
+    return value
 
 
 def with_coroutine(inline: Node, function: Node) -> Node:
@@ -82,122 +100,169 @@ class JournalReader:
     """A builder of the pages of one scope's journal."""
 
     def __init__(self, values: Values, view: StateView, scope: Scope) -> None:
-        self._values, self._view, self._scope = values, view, scope
-        self._size = 0
+        self._values = values
+        self._view = view
+        self._scope = scope
+        # The size of the values in the page that is being built.
+        self._page_bytes = 0
 
     def entries(self, journal: Journal, entries: Sequence[Entry], start: int, *, is_requested: bool) -> list[PageEntry]:
         """Return one page of `entries`, which are those of `journal` or a rewound version of them.
 
         `is_requested` is true if an activation has asked for this page, possibly to learn the details of a call.
         """
-        page, self._size = list[PageEntry](), 0
+        page: list[PageEntry] = []
+        self._page_bytes = 0
         for entry in entries[start : start + MAX_BATCH]:
-            page.append(self._entry(journal, entry))
-            if self._size > MAX_BATCH_BYTES:
+            page.append(self._page_entry(journal, entry))
+            if self._page_bytes > MAX_BATCH_BYTES:
                 break
-        if is_requested and page and page[0].call is not None and page[0].call.template:
-            arguments = self._values.arguments.read(self._scope.run, self._scope.no, page[0].ordinal)
-            page[0].details = CallDetails(arguments, encode(journal.template(page[0].ordinal).plan).decode())
+        if is_requested and page:
+            self._add_details(journal, page[0])
         return page
 
-    def _entry(self, journal: Journal, entry: Entry) -> PageEntry:
-        result, scope = PageEntry(*astuple(entry)), self._scope
+    def _page_entry(self, journal: Journal, entry: Entry) -> PageEntry:
+        """Return an entry with the data that it refers to, and count its size."""
+        scope = self._scope
+        page_entry = PageEntry(entry.kind, entry.ordinal, entry.number, entry.salt)
         if entry.kind == "start":
-            result.value = self._exact_params()
+            page_entry.value = self._exact_params()
         elif entry.kind == "call":
-            result.call = journal.calls[entry.ordinal].call
-            result.path = self._values.paths.path(scope.run, scope.no, entry.ordinal)
+            page_entry.call = journal.calls[entry.ordinal].call
+            page_entry.path = self._values.paths.path(scope.run, scope.no, entry.ordinal)
         elif entry.kind == "convert":
-            result.converted = self._converted(entry.ordinal)
+            page_entry.converted = self._converted(entry.ordinal)
         elif entry.kind == "finish":
-            step = self._values.step(scope.run, scope.no, entry.ordinal)
-            result.status = "cancelled" if step is None or step.earlier else step.status
-            if step is not None and result.status == "succeeded":
-                result.value = self._values.out(scope.run, scope.no, entry.ordinal)
-                result.is_irrevocable = is_irrevocable(journal.template(entry.ordinal).plan.root.nodes[0])
-                result.converted = self._converted(entry.ordinal) if step.answer else None
-                if step.answer and (request := stored_request(self._view, scope.run, step.answer)):
-                    result.request_id = request[1]
-                elif step.answer:
-                    result.signal = received_signal(
-                        journal.template(entry.ordinal).plan.root.nodes[0], step, result.value
-                    )
-            elif step is not None:
-                result.error = step.error and self._values.paths.resolve_error(scope.run, step.error)
-                result.value = self._exception(step)
-                result.reason = step.reason
-        if result.value is not None:
-            self._size += len(_encode(result.value))
-        return result
+            self._add_outcome(journal, page_entry)
+        if page_entry.value is not None:
+            self._page_bytes += len(_encode(page_entry.value))
+        return page_entry
+
+    def _add_details(self, journal: Journal, entry: PageEntry) -> None:
+        """Add the arguments and the template to the entry of a call, unless that is a timer."""
+        if entry.call is None or not entry.call.template:
+            return
+        arguments = self._values.arguments.read(self._scope.run, self._scope.no, entry.ordinal)
+        template = encode(journal.template(entry.ordinal).plan)
+        entry.details = CallDetails(arguments, template.decode())
+
+    def _add_outcome(self, journal: Journal, entry: PageEntry) -> None:
+        """Add the outcome of a call to its `finish` entry. The journal does not store it, so it comes from the step."""
+        scope = self._scope
+        step = self._values.step(scope.run, scope.no, entry.ordinal)
+        if step is None:
+            entry.status = "cancelled"
+            return
+        entry.status = step.status
+        if step.earlier:
+            # A retry has reset the step, so its status is not an outcome of this generation.
+            entry.status = "cancelled"
+
+        if entry.status != "succeeded":
+            if step.error is not None:
+                entry.error = self._values.paths.resolve_error(scope.run, step.error)
+            entry.value = self._exception(step)
+            entry.reason = step.reason
+            return
+
+        entry.value = self._values.out(scope.run, scope.no, entry.ordinal)
+        node = journal.template(entry.ordinal).plan.root.nodes[0]
+        entry.is_irrevocable = is_irrevocable(node)
+        if step.answer:
+            entry.converted = self._converted(entry.ordinal)
+            request = stored_request(self._view, scope.run, step.answer)
+            if request:
+                entry.request_id = request[1]
+            else:
+                entry.signal = received_signal(node, step, entry.value)
 
     def _converted(self, ordinal: int) -> Any:
-        """Return the stored value that the message of a wait was converted to, or None."""
+        """Return the stored value that the message of a wait was converted to, or None. Count its size."""
         data = self._view.get("values", value_key(self._scope.run, self._scope.no, ordinal, CONVERTED))
         if data is None:
             return None
-        self._size += len(data)
+        self._page_bytes += len(data)
         return msgspec.json.decode(data)
 
-    def _exact_params(self) -> list[Any]:
+    def _exact_params(self) -> list[dict[str, Any]]:
         """Return the tables of params that async flows have passed: first the caller, then the latest restart."""
-        scope, tables = self._scope, list[Any]()
+        scope = self._scope
+        tables: list[dict[str, Any]] = []
         if scope.template:
             tables.append(self._values.arguments.read(scope.run, scope.parent_scope, scope.parent_ordinal))
         if scope.history is not None and scope.history.has_overrides:
-            tables.append(
-                decode_stored(self._view.get("values", value_key(scope.run, scope.no, NONE, ARGUMENTS)) or b"{}")
-            )
+            data = self._view.get("values", value_key(scope.run, scope.no, NONE, ARGUMENTS))
+            tables.append(decode_stored(data or b"{}"))
         return tables
 
     def _exception(self, step: Step) -> Any:
-        """Return the stored exception of a failed task, or of the step that has failed a sub-flow."""
-        error = step.error and step.error.representative()
-        if error is None or not error.type.startswith("python."):
+        """Return the stored exception of a failed task, or of the step that has failed a sub-flow, or None."""
+        if step.error is None:
             return None
-        key = (
-            (step.run, step.scope, step.ordinal)
-            if step.child == NONE
-            else self._values.paths.resolve(step.run, error.node)
-        )
-        data = None if key is None else self._view.get("values", value_key(*key, RAISED))
-        return None if data is None else decode_stored(data)
+        error = step.error.representative()
+        if not error.type.startswith("python."):
+            return None
+
+        key: StepKey | None = (step.run, step.scope, step.ordinal)
+        if step.child != NONE:
+            key = self._values.paths.resolve(step.run, error.node)
+        if key is None:
+            return None
+        data = self._view.get("values", value_key(*key, RAISED))
+        if data is None:
+            return None
+        return decode_stored(data)
 
 
 class ActivationLookup(Lookup):
-    """The variables of an activation, which include a page of its journal."""
+    """The variables of an activation, which include a page of its journal.
+
+    It becomes the `lookup` of the attempt's `Assignment`, from which `graft.worker.kinds.async_flows` reads the page.
+    """
 
     def __init__(
         self, values: Values, view: StateView, key: StepKey, name: str, start: int | None, failovers: int
     ) -> None:
         super().__init__(values, *key, name)
-        self._view, self._start, self._failovers = view, start, failovers
-        self._page: Any = None
+        self._view = view
+        # The index that the activation has requested, or None to continue where the previous activation stopped.
+        self._start = start
+        # The number of forced failovers so far. Each may lose entries, and so gives the journal another identity.
+        self._failovers = failovers
+        # The value of `JOURNAL`. It is read once, so that the attempt sees one state of the journal.
+        self._page_variable: dict[str, Any] | None = None
 
     def __call__(self, name: str) -> Any:
         if name != JOURNAL:
             return super().__call__(name)
-        if self._page is None:
-            self._page = msgspec.to_builtins(self._read_page(), builtin_types=(msgspec.Raw,))
-        return self._page
+        if self._page_variable is None:
+            self._page_variable = page_variable(self.read_page())
+        return self._page_variable
 
-    def _read_page(self) -> JournalPage:
+    def read_page(self) -> JournalPage:
+        """Build the activation's page from the entries that `graft.engine.calls.append` has stored."""
         scope = self._values.scope(self._run, self._scope)
-        history, journal = scope.history, self._values.journal(scope)
+        history = scope.history
+        journal = self._values.journal(scope)
         if history is None or journal is None:
             raise AbsentValue("the flow has not started")
-        start = min(history.consumed if self._start is None else self._start, history.length)
+
+        start = self._start
+        if start is None:
+            start = history.consumed
+        start = min(start, history.length)
         reader = JournalReader(self._values, self._view, scope)
         entries = reader.entries(journal, journal.entries, start, is_requested=self._start is not None)
-        identity = f"{self._values.run(self._run).started_wall}/{self._failovers}"
+        run = self._values.run(self._run)
         return JournalPage(
-            history.epoch,
-            start,
-            len(journal.entries),
-            entries,
-            history.seen,
-            history.seed,
-            history.is_rewound,
-            identity,
+            epoch=history.epoch,
+            start=start,
+            length=len(journal.entries),
+            entries=entries,
+            seen=history.seen,
+            seed=history.seed,
+            is_rewound=history.is_rewound,
+            identity=f"{run.started_wall}/{self._failovers}",
             offers_details=True,
         )
 
@@ -206,84 +271,116 @@ class Activations:
     """A validator of activations."""
 
     def __init__(self, values: Values, view: StateView) -> None:
-        self._values, self._view = values, view
+        self._values = values
+        self._view = view
 
     def validate(self, scope: Scope, data: bytes) -> bytes:
-        """Return an activation in the form that the engine applies. Raises InvalidAddition."""
+        """Return an encoded `Activation` in the form that the engine applies. Raises InvalidAddition.
+
+        `graft.engine.driver.attempts.Attempts.settled` queues the result for the log, as the `adds` of an
+        `AttemptSettled`. Once that is committed, `graft.engine.calls.settle` records it on every member.
+        """
         try:
             activation = decode_activation(data)
             journal = self._values.journal(scope)
-            if journal is None or scope.history is None or activation.epoch != scope.history.epoch:
-                return encode_activation(Activation(activation.epoch))  # the engine discards it
-            ordinals = {ordinal for ordinal, _ in activation.cancels} | activation.conversions.keys()
-            if activation.seen > journal.events or not ordinals <= journal.calls.keys():
-                raise ValueError("it refers to entries that the journal does not have")
-            if journal.end - scope.history.first + len(activation.calls) > 2 * MAX_CALLS:  # a retry may remove half
-                raise ValueError("it has too many calls")
-            templates = {digest: self._template(scope, data) for digest, data in activation.templates.items()}
+            history = scope.history
+            if journal is None or history is None or activation.epoch != history.epoch:
+                # The engine discards an activation of another epoch, so its contents need not enter the log.
+                return encode_activation(Activation(activation.epoch))
+            _check_fits_journal(activation, journal, history)
+            templates = {digest: self._template(scope, plan) for digest, plan in activation.templates.items()}
             calls = tuple(self._call(scope, journal, new, activation) for new in activation.calls)
         except (ValueError, PlanError) as error:
             raise InvalidAddition(f"the flow's calls cannot be recorded: {error}") from None
         if activation.published:
             self._check_published_size(scope, activation)
-        replies = tuple(reply for reply in activation.replies if self._awaits(scope, reply))
+        replies = tuple(reply for reply in activation.replies if self._is_awaited(scope, reply))
         return encode_activation(replace(activation, templates=templates, calls=calls, replies=replies))
 
     def _check_published_size(self, scope: Scope, activation: Activation) -> None:
-        """Include the fields of sub-flows and earlier histories, which the coroutine does not know."""
+        """Check the size of the run's state, with the fields of sub-flows and histories that the coroutine lacks."""
         size = published_size({**published_fields(self._view, scope.run), **activation.published})
         if size > MAX_PUBLISHED_BYTES:
             raise InvalidAddition(f"the published state would have {size} bytes; the limit is {MAX_PUBLISHED_BYTES}")
 
-    def _awaits(self, scope: Scope, reply: Reply) -> bool:
+    def _is_awaited(self, scope: Scope, reply: Reply) -> bool:
         """Return whether a request of this scope has no reply yet. The first one stands, even after a retry."""
         number = request_number(reply.id)
         receiver = receiver_of(self._view, scope.run, number)
-        return receiver is not None and receiver[0] == scope.no and stored_reply(self._view, scope.run, number) is None
+        if receiver is None or receiver[0] != scope.no:
+            return False
+        return stored_reply(self._view, scope.run, number) is None
 
     def _call(self, scope: Scope, journal: Journal, new: NewCall, activation: Activation) -> NewCall:
+        """Validate a call, and return it with its arguments as the row that the engine stores."""
         call = new.call
         is_known = not call.template or call.template in journal.templates or call.template in activation.templates
-        if not (is_known and _NAME.fullmatch(call.name) and call.sleep_ms <= MAX_DURATION_MS):
+        if not is_known or not _NAME.fullmatch(call.name) or call.sleep_ms > MAX_DURATION_MS:
             raise ValueError(f"the call {call.name!r} is malformed")
-        row = self._values.arguments.encode(scope.run, scope.no, journal.latest.get(call.name), bytes(new.arguments))
+        previous = journal.latest.get(call.name)
+        row = self._values.arguments.encode(scope.run, scope.no, previous, bytes(new.arguments))
         return replace(new, arguments=msgspec.Raw(row))
 
     def _template(self, scope: Scope, data: msgspec.Raw) -> msgspec.Raw:
-        depth, outer = 0, scope
-        while outer.parent_scope != NONE:
-            depth, outer = depth + bool(outer.template), self._values.scope(outer.run, outer.parent_scope)
-        if depth >= MAX_DEPTH:
+        """Validate a template, and return it with the settings of its flow and run."""
+        if self._depth(scope) >= MAX_DEPTH:
             raise InvalidAddition(
                 f"flows await each other on more than {MAX_DEPTH} levels\nrecurse in a plain `async def`"
             )
-        run, flow = self._values.plan(scope.run).plan, self._values.graph(scope).block
-        return msgspec.Raw(_placed(bytes(data), flow.name, flow.directory, run.namespace, run.executor))
+        plan = self._values.plan(scope.run).plan
+        flow = self._values.graph(scope).block
+        return msgspec.Raw(_place_template(bytes(data), flow.name, flow.directory, plan.namespace, plan.executor))
+
+    def _depth(self, scope: Scope) -> int:
+        """Count the scopes from this one outwards that have a template, because an async flow has awaited them."""
+        depth = 0
+        while scope.parent_scope != NONE:
+            if scope.template:
+                depth += 1
+            scope = self._values.scope(scope.run, scope.parent_scope)
+        return depth
+
+
+def _check_fits_journal(activation: Activation, journal: Journal, history: History) -> None:
+    """Raise ValueError if an activation refers to what its journal lacks, or would make it too long."""
+    ordinals = {ordinal for ordinal, _ in activation.cancels}
+    ordinals.update(activation.conversions)
+    if activation.seen > journal.events or not ordinals <= journal.calls.keys():
+        raise ValueError("it refers to entries that the journal does not have")
+    # The journal also holds the calls that a retry has removed, which may be half of them.
+    call_count = journal.end - history.first + len(activation.calls)
+    if call_count > 2 * MAX_CALLS:
+        raise ValueError("it has too many calls")
 
 
 @lru_cache(maxsize=256)
-def _placed(data: bytes, flow: str, directory: str, namespace: str, executor: str) -> bytes:
+def _place_template(data: bytes, flow: str, directory: str, namespace: str, executor: str) -> bytes:
     """Validate a template, and give it the settings of the flow and the run in which it is used."""
     plan = decode_and_validate(data)
     root, *others = plan.blocks
     if len(root.nodes) != 1 or root.finals or plan.hooks or root.nodes[0].layers or is_function(root.nodes[0]):
         raise ValueError("a template must have one plain node")
-    inner = (_nested(block, directory) for block in others)
-    plan = Plan(flow, (evolve(root, name=flow, directory=directory), *inner), namespace=namespace)
+
+    blocks = [evolve(root, name=flow, directory=directory)]
+    for block in others:
+        blocks.append(_nest_block(block, directory))
+    plan = Plan(flow, tuple(blocks), namespace=namespace)
     plan = with_executor(plan, executor)
     try:
         plan_graph(plan, "")
-    except Exception as error:  # user code may have corrupted the sending process
+    except Exception as error:
+        # User code may have corrupted the sending process. Whatever fails here would fail in every member's engine.
         raise ValueError(f"a template is not a valid graph: {error!r}") from None
     return encode(plan)
 
 
-def _nested(block: Block, directory: str) -> Block:
+def _nest_block(block: Block, directory: str) -> Block:
     """Return a block of a sub-flow, whose tasks store their exceptions for the async flow to catch."""
-    nodes = (
-        evolve(node, action=evolve(node.action, role="nested"))
-        if isinstance(node.action, PythonAction) and node.action.role == "task"
-        else node
-        for node in block.nodes
-    )
-    return evolve(block, nodes=tuple(nodes), directory="/".join(filter(None, (directory, block.directory))))
+    nodes: list[Node] = []
+    for node in block.nodes:
+        if isinstance(node.action, PythonAction) and node.action.role == "task":
+            nodes.append(evolve(node, action=evolve(node.action, role="nested")))
+        else:
+            nodes.append(node)
+    parts = [part for part in (directory, block.directory) if part]
+    return evolve(block, nodes=tuple(nodes), directory="/".join(parts))

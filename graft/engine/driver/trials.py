@@ -10,20 +10,18 @@ meantime and the new code disagrees with that, the real replay parks it.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-import msgspec
-
 from graft.engine.commands import UpgradeRun
-from graft.engine.driver.activations import JournalReader, requested_page
+from graft.engine.driver.activations import JournalReader, page_variable, requested_page
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.graph import BlockGraph, plan_graph
 from graft.engine.journal import Journal
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals
 from graft.engine.operations.rewind import rewind
-from graft.engine.records import NONE, UNDO, History, Scope, Step
+from graft.engine.records import NONE, UNDO, History, Run, Scope, Step
 from graft.plan import ErrorRecord, Param, Plan
 from graft.plan.calls import JOURNAL, JournalPage
 from graft.plan.spilled import decode_stored
@@ -31,162 +29,264 @@ from graft.statuses import FINAL
 
 
 class _Replay(NamedTuple):
-    """A scope with its new block, and the journal and history that its function would start from."""
+    """An async flow that would continue, in the state that its function would start from."""
 
+    # The flow's scope, as it is stored.
     scope: Scope
+    # Its block in the new plan.
     graph: BlockGraph
+    # A private copy of its journal, which is rewound if the run has finished.
     journal: Journal
+    # The history that goes with that journal.
     history: History
+
+
+class _NewParams(NamedTuple):
+    """The params that an upgrade gives to a run."""
+
+    # Their declarations in the new plan.
+    declared: tuple[Param, ...]
+    # Their values, as a stored table.
+    values: bytes
 
 
 async def find_conflict(host: Host, plan: Plan, command: UpgradeRun) -> ErrorRecord | None:
     """Return the error of the first async flow that could not replay its history after an upgrade."""
     run = host.values.run(command.run)
-    for replay in list(_ContinuingScopes(host, plan, command).replays()):
-        token = run.generation << 32 | 1 << 31 | secrets.randbits(31)  # of the next generation, and of no real attempt
-        scope, history, start = replay.scope, replay.history, 0
-        params = (plan.root.params, command.params) if scope.parent_scope == NONE else None
-        journal, reader = replay.journal, JournalReader(host.values, host.view, scope)
-        length, identity = len(journal.entries), f"trial/{token}"
-        while True:
-            entries = reader.entries(journal, journal.entries, start, is_requested=start > 0)
-            page = JournalPage(
-                0,
-                start,
-                length,
-                entries,
-                history.seen,
-                history.seed,
-                history.is_rewound,
-                identity,
-                offers_details=True,
-                is_trial=True,
-            )
-            lookup = _TrialLookup(host.values, scope, replay.graph.body[-1], page, params)
-            block, base = replay.graph.block, command.base or run.base
-            outcome = await host.try_attempt(host.orchestrator.assigner.trial(scope, block, plan, base, lookup, token))
-            if outcome.adds is None:  # otherwise it has replayed, even if it then fails
-                return outcome.error or ErrorRecord(outcome.status, "the replay was interrupted")
-            if (requested := requested_page(outcome)) is None:
-                break
-            start = requested
+    # The search ends before the first await, because the run may advance during a trial.
+    replays = list(_ContinuingScopes(host, plan, command).replays())
+    for replay in replays:
+        error = await _try_replay(host, plan, command, run, replay)
+        if error is not None:
+            return error
     return None
 
 
+async def _try_replay(host: Host, plan: Plan, command: UpgradeRun, run: Run, replay: _Replay) -> ErrorRecord | None:
+    """Run the trial of one flow, with each page that it requests. Return its error if it cannot replay."""
+    scope = replay.scope
+    journal = replay.journal
+    # The fencing token is one of the next generation, and so large that no real attempt has it.
+    token = run.generation << 32 | 1 << 31 | secrets.randbits(31)
+    params = None
+    if scope.parent_scope == NONE:
+        params = _NewParams(plan.root.params, command.params)
+    reader = JournalReader(host.values, host.view, scope)
+
+    start = 0
+    while True:
+        page = JournalPage(
+            epoch=0,
+            start=start,
+            length=len(journal.entries),
+            entries=reader.entries(journal, journal.entries, start, is_requested=start > 0),
+            seen=replay.history.seen,
+            seed=replay.history.seed,
+            is_rewound=replay.history.is_rewound,
+            identity=f"trial/{token}",
+            offers_details=True,
+            is_trial=True,
+        )
+        lookup = _TrialLookup(host.values, scope, replay.graph.body[-1], page, params)
+        base = command.base or run.base
+        assignment = host.orchestrator.assigner.trial(scope, replay.graph.block, plan, base, lookup, token)
+        outcome = await host.try_attempt(assignment)
+        if outcome.adds is None:
+            # A function that has replayed reports an activation, even if it then fails.
+            return outcome.error or ErrorRecord(outcome.status, "the replay was interrupted")
+        requested = requested_page(outcome)
+        if requested is None:
+            return None
+        start = requested
+
+
 class _TrialLookup(Lookup):
-    """The variables of a trial. `params` has the declarations and the values that the upgrade gives to the run."""
+    """The variables of a trial."""
 
     def __init__(
-        self,
-        values: Values,
-        scope: Scope,
-        ordinal: int,
-        page: JournalPage,
-        params: tuple[tuple[Param, ...], bytes] | None,
+        self, values: Values, scope: Scope, ordinal: int, page: JournalPage, params: _NewParams | None
     ) -> None:
         super().__init__(values, scope.run, scope.no, ordinal)
-        self._page, self._new_params = msgspec.to_builtins(page, builtin_types=(msgspec.Raw,)), params
+        # The value of `JOURNAL`.
+        self._page_variable = page_variable(page)
+        # This is None for a sub-flow, which keeps its stored params.
+        self._new_params = params
 
     def __call__(self, name: str) -> Any:
-        return self._page if name == JOURNAL else super().__call__(name)
+        if name == JOURNAL:
+            return self._page_variable
+        return super().__call__(name)
 
     def stored_params(self) -> tuple[tuple[Param, ...], dict[str, Any]]:
         if self._new_params is None:
             return super().stored_params()
-        return self._new_params[0], decode_stored(self._new_params[1])
+        return self._new_params.declared, decode_stored(self._new_params.values)
+
+
+class _PendingScope(NamedTuple):
+    """A scope that continues, and that the search has yet to visit."""
+
+    # The scope, as it is stored.
+    scope: Scope
+    # The graph of its block after the upgrade.
+    graph: BlockGraph
+    # The index of that block in its plan.
+    block: int
 
 
 class _ContinuingScopes:
     """A search for the async scopes that keep their history. It mirrors `graft.engine.operations.upgrade`."""
 
     def __init__(self, host: Host, plan: Plan, command: UpgradeRun) -> None:
-        self._values, self._run = host.values, host.values.run(command.run)
-        self._blocks, self._change = plan_graph(plan, "").blocks, ChangedNodes(command.rerun, command.inside)
+        self._values = host.values
+        self._run = host.values.run(command.run)
+        # The graphs of the new plan's blocks.
+        self._blocks = plan_graph(plan, "").blocks
+        # The nodes that the upgrade changes.
+        self._change = ChangedNodes(command.rerun, command.inside)
+        # The upgrade of a finished run is also a retry.
         self._is_finished = self._run.status in FINAL
-        self._steps: dict[int, dict[int, Step]] = {}  # by scope and ordinal
-        self._undone: dict[int, set[int]] = {}  # by scope: the steps that were undone, or that the user named
-        self._touched: dict[int, set[int]] = {}  # those, and the steps that contain one
+        # The run's steps, by scope and ordinal.
+        self._steps: dict[int, dict[int, Step]] = {}
+        # By scope, the ordinals of the steps that start afresh, because they were undone or the user named them.
+        self._undone: dict[int, set[int]] = {}
+        # By scope, the ordinals of those steps and of the steps that contain one.
+        self._touched: dict[int, set[int]] = {}
+        # By scope, the ordinal of the step that the user named, or of the step that contains it.
+        self._named: dict[int, int] = {}
+
         for step in host.view.steps_of(command.run):
             self._steps.setdefault(step.scope, {})[step.ordinal] = step
             if self._is_finished and step.status == "succeeded" and step.child == NONE:
                 self._note_undo(self._scope(step.scope), step.ordinal)
-        self._named = {} if command.from_step is None else self._note_restart(*command.from_step)
+        if command.from_step is not None:
+            self._named = self._note_restart(*command.from_step)
 
     def _scope(self, no: int) -> Scope:
         return self._values.scope(self._run.no, no)
 
     def _note_undo(self, scope: Scope, ordinal: int) -> None:
+        """Note a step that has succeeded. If it is an undo, the step that it reversed starts afresh."""
         if scope.of != NONE:
-            self._note_restart(scope.of, self._values.graph(scope).origin(scope.kind, ordinal))
+            origin = self._values.graph(scope).origin(scope.kind, ordinal)
+            self._note_restart(scope.of, origin)
 
     def _note_restart(self, no: int, ordinal: int) -> dict[int, int]:
         """Note that a step starts afresh. Return its ordinal and those of its ancestors, by scope."""
         self._undone.setdefault(no, set()).add(ordinal)
-        lineage = {}
+        lineage: dict[int, int] = {}
         while no != NONE:
             lineage[no] = ordinal
             self._touched.setdefault(no, set()).add(ordinal)
-            no, ordinal = self._scope(no).parent_scope, self._scope(no).parent_ordinal
+            scope = self._scope(no)
+            no = scope.parent_scope
+            ordinal = scope.parent_ordinal
         return lineage
 
     def replays(self) -> Iterator[_Replay]:
-        pending = [(self._scope(0), self._blocks[0], 0)]
-        for scope, graph, block in pending:
-            old, steps = self._values.graph(scope), self._steps.get(scope.no, {})
-            if old.is_async != graph.is_async or (old.is_async and len(old.static.nodes) != len(graph.nodes)):
-                continue  # the engine rejects the upgrade
-            if scope.history is not None and old.journal is not None:
-                replay, continuing = self._replay(scope, graph, old.journal, scope.history)
-                yield from [replay] if replay is not None and replay.journal.order() else ()
+        """Yield the async flows that continue and have calls to replay, outermost first."""
+        # The list grows during the loop, by the scopes inside each that continue too.
+        pending = [_PendingScope(self._scope(0), self._blocks[0], 0)]
+        for scope, new, block in pending:
+            old = self._values.graph(scope)
+            if old.is_async != new.is_async or (old.is_async and len(old.static.nodes) != len(new.nodes)):
+                # The engine rejects this upgrade.
+                continue
+
+            if scope.history is None or old.journal is None:
+                continuing = self._continuing_in_dag(scope, old, new, block)
             else:
-                continuing = self._continuing(scope, old, graph, block)
-            for step in map(steps.__getitem__, continuing):
-                child = self._scope(step.child)
-                if child.source:  # its plan stays
-                    pending.append((child, self._values.graph(child).static, child.block))
-                    continue
-                node = graph.nodes[step.ordinal if scope.node == NONE else scope.node]
-                if (inner := block if child.node != NONE else node.action.opens()) is not None:
-                    pending.append((child, self._blocks[inner], inner))
+                if self._is_finished:
+                    replay, continuing = self._rewound_replay(scope, new, old.journal, scope.history)
+                else:
+                    replay, continuing = self._live_replay(scope, new, old.journal, scope.history)
+                if replay is not None and replay.journal.order():
+                    yield replay
+
+            for ordinal in continuing:
+                child = self._child(scope, new, block, self._steps[scope.no][ordinal])
+                if child is not None:
+                    pending.append(child)
+
+    def _child(self, scope: Scope, graph: BlockGraph, block: int, step: Step) -> _PendingScope | None:
+        """Return the scope of a step with its block after the upgrade, or None if the new node opens no block."""
+        child = self._scope(step.child)
+        if child.source:
+            # The scope has a plan other than the run's, which the upgrade does not change.
+            return _PendingScope(child, self._values.graph(child).static, child.block)
+        if child.node != NONE:
+            # A map or a loop runs a node of its parent's block.
+            return _PendingScope(child, self._blocks[block], block)
+
+        ordinal = step.ordinal
+        if scope.node != NONE:
+            # The step is an item or an iteration, and all of those share one node.
+            ordinal = scope.node
+        inner = graph.nodes[ordinal].action.opens()
+        if inner is None:
+            return None
+        return _PendingScope(child, self._blocks[inner], inner)
 
     def _can_continue(self, step: Step) -> bool:
         """Return whether a step's scope is live, or would be reopened."""
-        if step.ordinal == UNDO or step.child == NONE or self._values.graph(self._scope(step.child)).role != "body":
+        if step.ordinal == UNDO or step.child == NONE:
+            return False
+        if self._values.graph(self._scope(step.child)).role != "body":
             return False
         if not self._is_finished:
             return step.status not in FINAL
-        is_reopened = step.status not in ("succeeded", "skipped") or step.ordinal in self._touched.get(step.scope, ())
-        return is_reopened and step.ordinal not in self._undone.get(step.scope, ())
+        if step.ordinal in self._undone.get(step.scope, ()):
+            return False
+        return step.status not in ("succeeded", "skipped") or step.ordinal in self._touched.get(step.scope, ())
 
-    def _continuing(self, scope: Scope, old: BlockGraph, new: BlockGraph, block: int) -> Sequence[int]:
-        """Return the steps of a DAG whose scopes continue. Those that follow a change start afresh."""
-        steps, reset = self._steps.get(scope.no, {}), set[int]()
+    def _continuing_in_dag(self, scope: Scope, old: BlockGraph, new: BlockGraph, block: int) -> list[int]:
+        """Return the ordinals of a DAG's steps whose scopes continue. Those that follow a change start afresh."""
+        steps = self._steps.get(scope.no, {})
+        reset: set[int] = set()
         if scope.node == NONE:
-            inside = set() if scope.source else {i for i in steps if self._change.node_contains_changes(block, i)}
-            reset = (
-                set() if scope.source else self._change.changed_in_block(block) | incompatible_ordinals(scope, old, new)
-            )
-            reset |= new.descendants((reset | inside | self._touched.get(scope.no, set())) & set(new.body))
+            changed = set(self._touched.get(scope.no, ()))
+            if not scope.source:
+                reset.update(self._change.changed_in_block(block))
+                reset.update(incompatible_ordinals(scope, old, new))
+                changed.update(reset)
+                changed.update(ordinal for ordinal in steps if self._change.node_contains_changes(block, ordinal))
+            reset.update(new.descendants(changed & set(new.body)))
         return [ordinal for ordinal, step in steps.items() if ordinal not in reset and self._can_continue(step)]
 
-    def _replay(
-        self, scope: Scope, graph: BlockGraph, journal: Journal, history: History
-    ) -> tuple[_Replay | None, Sequence[int]]:
-        """Return the replay of an async scope unless its function has ended for good, and its continuing calls."""
+    def _calls(self, scope: Scope) -> dict[int, Step]:
+        """Return the steps of an async flow's calls, by ordinal."""
         steps = self._steps.get(scope.no, {})
-        calls = {ordinal: step for ordinal, step in steps.items() if scope.is_call(ordinal)}
-        if not self._is_finished:
-            function = steps.get(graph.body[-1])
-            replay = (
-                _Replay(scope, graph, journal.copy(), history) if function and function.status not in FINAL else None
-            )
-            return replay, [ordinal for ordinal, step in calls.items() if self._can_continue(step)]
-        touched = self._touched.get(scope.no, set()) & calls.keys()
-        invalid = {
-            ordinal for ordinal in touched if calls[ordinal].status == "succeeded" and not calls[ordinal].neutral
-        }
-        named = {self._named[scope.no]} if scope.no in self._named else set()
-        failed_at = history.failed_at if named <= calls.keys() else 1
-        rewound = rewind(journal, calls, failed_at, invalid | named, self._can_continue, self._values.clock)
+        return {ordinal: step for ordinal, step in steps.items() if scope.is_call(ordinal)}
+
+    def _live_replay(
+        self, scope: Scope, graph: BlockGraph, journal: Journal, history: History
+    ) -> tuple[_Replay | None, list[int]]:
+        """Return the replay of a flow in an unfinished run, unless its function has ended, and its continuing calls."""
+        continuing = [ordinal for ordinal, step in self._calls(scope).items() if self._can_continue(step)]
+        function = self._steps.get(scope.no, {}).get(graph.body[-1])
+        if function is None or function.status in FINAL:
+            return None, continuing
+        return _Replay(scope, graph, journal.copy(), history), continuing
+
+    def _rewound_replay(
+        self, scope: Scope, graph: BlockGraph, journal: Journal, history: History
+    ) -> tuple[_Replay | None, list[int]]:
+        """Return the replay of a flow in a finished run, rewound as for a retry, and the calls that are reopened."""
+        calls = self._calls(scope)
+        rerun: set[int] = set()
+        for ordinal in self._touched.get(scope.no, ()):
+            step = calls.get(ordinal)
+            if step is not None and step.status == "succeeded" and not step.neutral:
+                rerun.add(ordinal)
+
+        failed_at = history.failed_at
+        named = self._named.get(scope.no)
+        if named is not None:
+            rerun.add(named)
+            if named not in calls:
+                # The user named the function or a step before it, so the journal is cut at its first event.
+                failed_at = 1
+
+        rewound = rewind(journal, calls, failed_at, rerun, self._can_continue, self._values.clock)
         history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
         return _Replay(scope, graph, journal.copy(rewound.entries), history), sorted(rewound.reopened)

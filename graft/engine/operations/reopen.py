@@ -225,7 +225,8 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
             step.neutral &= ordinal in cancelled
     entries = plan.entries or [calls.start_entry(s)]
     seen = min(history.seen, plan.seen)
-    calls.start_epoch(s, scope, journal.copy(()), entries, seen=seen, is_rewound=True, has_removed=True)
+    rewound = calls.history_of(scope)._replace(seen=seen, is_rewound=True, has_removed=True)
+    calls.start_epoch(s, scope, rewound, journal.copy(()), entries)
     for ordinal, step in sorted(children.items()):
         if ordinal == function or step.status != "succeeded" or ordinal in forced:
             reset_step(s, children.pop(ordinal), rerun)

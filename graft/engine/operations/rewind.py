@@ -22,21 +22,24 @@ acted on it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from graft.engine.journal import Entry, Journal
 from graft.engine.records import Step
 from graft.plan.actions import PythonAction
-from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call
+from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call, EntryKind
 
 
 class Rewind(NamedTuple):
-    """The new entries of a journal. `seen` is the last position before the cut."""
+    """The plan of a retry, which `graft.engine.operations.reopen` applies."""
 
+    # The new entries of the journal.
     entries: list[Entry]
+    # The last position before the cut.
     seen: int
-    reopened: set[int]  # the sub-flows that continue
+    # The ordinals of the sub-flows that continue.
+    reopened: set[int]
 
 
 def rewind(
@@ -48,64 +51,112 @@ def rewind(
     clock: int,
 ) -> Rewind:
     """Plan the retry of a flow whose calls have the given `steps`. Those in `rerun` lose their outcome."""
-    prefix, seen = list[Entry](), 0
-    for entry in journal.entries:
-        if entry.kind in EVENTS:
-            if seen + 1 == failed_at or entry.kind == "stop" or (entry.kind == "finish" and entry.ordinal in rerun):
-                break
-            seen += 1
-        prefix.append(entry)
-    later = journal.entries[len(prefix) :]
-    prefix += (entry for entry in later if entry.kind == "call" and journal.calls[entry.ordinal].call.cause <= seen)
-    prefix += (entry for entry in later if entry.kind == "cancel" and entry.number <= seen)
-    finished, cancelled = ({entry.ordinal for entry in prefix if entry.kind == kind} for kind in ("finish", "cancel"))
-    withdrawn = {entry.ordinal for entry in later if entry.kind == "cancel"} - cancelled
-    order = {entry.ordinal: index for index, entry in enumerate(later) if entry.kind == "finish"}
+    cut, seen = _find_cut(journal, failed_at, rerun)
+    prefix = journal.entries[:cut]
+    later = journal.entries[cut:]
 
-    kept, reopened, removed = list[int](), set[int](), set[int]()
-    for ordinal in (entry.ordinal for entry in prefix if entry.kind == "call" and entry.ordinal not in finished):
-        step, call = steps.get(ordinal), journal.calls[ordinal].call
-        has_result = step is not None and step.status == "succeeded" and not (step.answer and ordinal in withdrawn)
+    # Events can arrive while an activation runs, so its response to an event before the cut may be recorded after it.
+    for entry in later:
+        if entry.kind == "call" and journal.calls[entry.ordinal].call.cause <= seen:
+            prefix.append(entry)
+    for entry in later:
+        if entry.kind == "cancel" and entry.number <= seen:
+            prefix.append(entry)
+
+    finished = _ordinals(prefix, "finish")
+    cancelled = _ordinals(prefix, "cancel")
+    cancelled_later = _ordinals(later, "cancel") - cancelled
+
+    # Each call that was in progress at the cut ends as it did before, is reopened, or is removed.
+    ended: list[int] = []
+    reopened: set[int] = set()
+    removed: set[int] = set()
+    for entry in prefix:
+        ordinal = entry.ordinal
+        if entry.kind != "call" or ordinal in finished:
+            continue
+        step = steps.get(ordinal)
+        call = journal.calls[ordinal].call
+        has_result = step is not None and step.status == "succeeded"
+        if step is not None and step.answer and ordinal in cancelled_later:
+            # The wait gave up its answer when it was cancelled.
+            has_result = False
+
         if ordinal in cancelled:
-            kept += [] if call.is_deadline else [ordinal]
-        elif has_result and call.template and ordinal not in rerun:  # timers start again, like a DAG's deadlines
-            kept.append(ordinal)
+            # The function waits for the end of a cancelled call, unless that is a timer of the event loop.
+            if not call.is_deadline:
+                ended.append(ordinal)
+        elif has_result and call.template and ordinal not in rerun:
+            # A timer has no template. It starts again, like the deadlines of a DAG.
+            ended.append(ordinal)
         elif step is not None and can_reopen(step):
             reopened.add(ordinal)
         else:
             removed.add(ordinal)
+
     entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal not in removed]
-    kept.sort(key=lambda ordinal: order.get(ordinal, len(later)))
-    salts = {entry.ordinal: entry.salt for entry in later if entry.kind == "finish"}
-    entries += (Entry("finish", ordinal, clock, salts.get(ordinal, 0)) for ordinal in kept)
+    entries.extend(_finish_events(ended, later, clock))
     return Rewind(entries, seen, reopened)
 
 
+def _find_cut(journal: Journal, failed_at: int, rerun: Collection[int]) -> tuple[int, int]:
+    """Return the index of the first event that has to turn out differently, and the position before it."""
+    seen = 0
+    for index, entry in enumerate(journal.entries):
+        if entry.kind not in EVENTS:
+            continue
+        is_failure = seen + 1 == failed_at
+        is_rerun = entry.kind == "finish" and entry.ordinal in rerun
+        if is_failure or is_rerun or entry.kind == "stop":
+            return index, seen
+        seen += 1
+    return len(journal.entries), seen
+
+
+def _finish_events(ordinals: Iterable[int], later: list[Entry], clock: int) -> list[Entry]:
+    """Return new `finish` events for calls, in the order that they have in `later`. Calls that have none come last."""
+    indexes: dict[int, int] = {}
+    salts: dict[int, int] = {}
+    for index, entry in enumerate(later):
+        if entry.kind == "finish":
+            indexes[entry.ordinal] = index
+            salts[entry.ordinal] = entry.salt
+    in_order = sorted(ordinals, key=lambda ordinal: indexes.get(ordinal, len(later)))
+    return [Entry("finish", ordinal, clock, salts.get(ordinal, 0)) for ordinal in in_order]
+
+
 def ending_position(journal: Journal, failed_at: int) -> int:
-    """Return the position of the event that failed or cancelled a flow, or 0 if no event did."""
-    stops = (position for position, event in _events(journal) if event.kind == "stop")
-    return min(filter(None, (failed_at, next(stops, 0))), default=0)
+    """Return the position of the first event that failed or cancelled a flow, or 0 if no event did."""
+    for position, event in _events(journal):
+        if position == failed_at or event.kind == "stop":
+            return position
+    return failed_at
 
 
 def is_cleanup(call: Call, ending: int) -> bool:
-    """Return whether a failed or cancelled flow made a call while unwinding. For `ending`, see `ending_position`.
-
-    A call from before cluster version 13 does not say, so it counts if it came late enough.
-    """
+    """Return whether a failed or cancelled flow made a call while unwinding. For `ending`, see `ending_position`."""
+    if call.cause < ending:
+        return False
     if call.unwinds is None:
-        return call.cause >= ending
-    return call.cause >= ending and call.unwinds >= (ending or RAISED_BY_FLOW)
+        # A call from before cluster version 13 does not record this, so it counts because it came late enough.
+        return True
+    if not ending:
+        return call.unwinds >= RAISED_BY_FLOW
+    return call.unwinds >= ending
 
 
 def later_results(journal: Journal, steps: Mapping[int, Step], ending: int, rerun: Collection[int]) -> set[int]:
     """Return the calls whose steps are kept although a rewind removes them. The arguments are those of `rewind`."""
-    # An earlier retry has kept these. Their place among the current calls is unknown, so they may follow any.
-    kept = {ordinal for ordinal, named in journal.calls.items() if named.is_kept and not rerun}
+    kept: set[int] = set()
+    if not rerun:
+        # An earlier retry has kept these. Their place among the current calls is unknown, so they may follow any call
+        # that runs again.
+        kept = {ordinal for ordinal, named in journal.calls.items() if named.is_kept}
     if not ending:
         return kept
-    ends = (position for position, event in _events(journal) if event.kind == "finish" and event.ordinal in rerun)
-    positions = range(ending, next(ends, journal.events + 1))
-    cancelled = {entry.ordinal for entry in journal.entries if entry.kind == "cancel"}
+
+    positions = range(ending, _first_rerun_position(journal, rerun))
+    cancelled = _ordinals(journal.entries, "cancel")
     for ordinal in journal.order():
         call = journal.calls[ordinal].call
         step = steps.get(ordinal)
@@ -116,14 +167,34 @@ def later_results(journal: Journal, steps: Mapping[int, Step], ending: int, reru
     return kept.difference(rerun)
 
 
+def _first_rerun_position(journal: Journal, rerun: Collection[int]) -> int:
+    """Return the first position at which a call in `rerun` finished, or else the one after the last event."""
+    for position, event in _events(journal):
+        if event.kind == "finish" and event.ordinal in rerun:
+            return position
+    return journal.events + 1
+
+
 def _depends_on_arguments(journal: Journal, ordinal: int) -> bool:
     """Return whether a call is identified by its arguments. A timer is not, nor is a closure without a `key`."""
     if not journal.calls[ordinal].call.template:
         return False
     action = journal.template(ordinal).plan.root.nodes[0].action
-    return not (isinstance(action, PythonAction) and action.role == "inline" and action.with_ == ("dict",))
+    if isinstance(action, PythonAction) and action.role == "inline":
+        # The key is the only argument of a closure, and this expression is an empty table.
+        return action.with_ != ("dict",)
+    return True
+
+
+def _ordinals(entries: Iterable[Entry], kind: EntryKind) -> set[int]:
+    """Return the ordinals of the calls that have an entry of one kind."""
+    return {entry.ordinal for entry in entries if entry.kind == kind}
 
 
 def _events(journal: Journal) -> Iterator[tuple[int, Entry]]:
     """Yield the events of a journal with their positions."""
-    return enumerate((entry for entry in journal.entries if entry.kind in EVENTS), 1)
+    position = 0
+    for entry in journal.entries:
+        if entry.kind in EVENTS:
+            position += 1
+            yield position, entry

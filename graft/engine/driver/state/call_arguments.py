@@ -17,27 +17,42 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.records import ARGUMENTS, value_key
 from graft.plan.spilled import decode_stored
 
-MIN_DELTA_BYTES: Final = 1024  # saved
-MAX_CHAIN: Final = 256  # deltas that depend on each other, which bounds the cost of reading one
+MIN_DELTA_BYTES: Final = 1024
+"""The least that a delta must save."""
+MAX_CHAIN: Final = 256
+"""The most deltas that depend on each other, which bounds the cost of reading one."""
 CACHED_VALUES: Final = 256
+"""The number of expanded arguments that stay in memory."""
 
 
 class _Delta(msgspec.Struct, array_like=True):
-    """The text between the first `head` and the last `tail` characters of the argument of the call `base`."""
+    """The JSON of an argument, as a change to the middle of the same argument of an earlier call."""
 
+    # The ordinal of the earlier call.
     base: int
+    # The number of characters that both have in common at the start.
     head: int
+    # The number of characters that both have in common at the end.
     tail: int
+    # The text that replaces everything in between.
     text: str
 
 
 class _Row(msgspec.Struct, array_like=True):
+    """The arguments of one call, as the `values` table stores them."""
+
+    # The JSON of each argument, by name. One that is stored as a delta has `null` here, which keeps the order of names.
     values: dict[str, msgspec.Raw] = {}
+    # The arguments that are stored as deltas, by name.
     deltas: dict[str, _Delta] = {}
 
 
 class _Expanded(NamedTuple):
+    """An argument with its deltas applied."""
+
+    # Its whole JSON.
     text: str
+    # The number of deltas that it is built from.
     chain: int
 
 
@@ -46,54 +61,99 @@ _decode_table: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class CallArguments:
+    """The reader and encoder of the rows that hold arguments. The engine writes them without looking inside."""
+
     def __init__(self, view: StateView) -> None:
         self._view = view
+        # Recently expanded arguments, by run, scope, ordinal and name. The next delta is usually based on one of them.
         self._expanded = LruCache[tuple[int, int, int, str], _Expanded](CACHED_VALUES)
 
     def clear(self) -> None:
+        """Empty the cache."""
         self._expanded.clear()
 
     def read(self, run: int, scope: int, ordinal: int) -> dict[str, Any]:
         """Return the arguments of a call, as stored values."""
         row = self._row(run, scope, ordinal)
-        values = {name: decode_stored(bytes(value)) for name, value in row.values.items()}
-        for name in values.keys() & row.deltas.keys():
-            values[name] = decode_stored(self._expand(run, scope, ordinal, name).text.encode())
-        return values
+        arguments: dict[str, Any] = {}
+        for name, value in row.values.items():
+            data = bytes(value)
+            if name in row.deltas:
+                data = self._expand(run, scope, ordinal, name).text.encode()
+            arguments[name] = decode_stored(data)
+        return arguments
 
     def encode(self, run: int, scope: int, previous: int | None, table: bytes) -> bytes:
         """Return the row for a JSON table of arguments. `previous` is the ordinal of a similar call, if any."""
         row = _Row(_decode_table(table))
-        for name, value in row.values.items() if previous is not None else ():
-            if len(value) > MIN_DELTA_BYTES and b'"kept"' not in bytes(value):  # blob references must stay intact
-                assert previous is not None
-                base = self._expand(run, scope, previous, name)
-                delta = _difference(previous, base.text, bytes(value).decode())
-                if base.chain < MAX_CHAIN and delta.head + delta.tail >= MIN_DELTA_BYTES:
-                    row.values[name], row.deltas[name] = msgspec.Raw(b"null"), delta  # it keeps the order of names
-        return msgspec.json.encode(row) if row.values else b"{}"
+        if not row.values:
+            return b"{}"
+        if previous is not None:
+            for name, value in row.values.items():
+                delta = self._delta(run, scope, previous, name, value)
+                if delta is not None:
+                    row.values[name] = msgspec.Raw(b"null")
+                    row.deltas[name] = delta
+        return msgspec.json.encode(row)
+
+    def _delta(self, run: int, scope: int, previous: int, name: str, value: msgspec.Raw) -> _Delta | None:
+        """Return an argument as a delta against the call `previous`, or None if it is to be stored in full."""
+        if len(value) <= MIN_DELTA_BYTES:
+            return None
+        data = bytes(value)
+        if b'"kept"' in data:
+            # The value may refer to a blob, and such references must stay intact in the row.
+            return None
+        base = self._expand(run, scope, previous, name)
+        delta = _difference(previous, base.text, data.decode())
+        if base.chain >= MAX_CHAIN or delta.head + delta.tail < MIN_DELTA_BYTES:
+            return None
+        return delta
 
     def _row(self, run: int, scope: int, ordinal: int) -> _Row:
+        """Read the row of a call. A call without arguments has none."""
         data = self._view.get("values", value_key(run, scope, ordinal, ARGUMENTS))
-        return _Row() if data is None else _decode_row(data)
+        if data is None:
+            return _Row()
+        return _decode_row(data)
 
     def _expand(self, run: int, scope: int, ordinal: int, name: str) -> _Expanded:
-        key, deltas = (run, scope, ordinal, name), list[_Delta]()
-        while (base := self._expanded.get((run, scope, ordinal, name))) is None:
-            row = self._row(run, scope, ordinal)
-            if name not in row.deltas:
-                base = _Expanded(bytes(row.values.get(name, b"")).decode(), 0)
+        """Return the whole JSON of an argument. It is empty if the call has no such argument."""
+        # Follow the chain back to a value that is cached, or stored in full.
+        deltas: list[_Delta] = []
+        current = ordinal
+        while True:
+            base = self._expanded.get((run, scope, current, name))
+            if base is not None:
                 break
-            deltas.append(row.deltas[name])
-            ordinal = deltas[-1].base
+            row = self._row(run, scope, current)
+            if name not in row.deltas:
+                data = bytes(row.values.get(name, b""))
+                base = _Expanded(data.decode(), chain=0)
+                break
+            delta = row.deltas[name]
+            deltas.append(delta)
+            current = delta.base
+
         text = base.text
         for delta in reversed(deltas):
             text = text[: delta.head] + delta.text + text[len(text) - delta.tail :]
-        return self._expanded.put(key, _Expanded(text, base.chain + len(deltas)))
+        expanded = _Expanded(text, base.chain + len(deltas))
+        return self._expanded.put((run, scope, ordinal, name), expanded)
 
 
 def _difference(base: int, old: str, new: str) -> _Delta:
-    shared = min(len(old), len(new))
-    head = bisect_left(range(shared), True, key=lambda last: not new.startswith(old[: last + 1]))
-    tail = bisect_left(range(shared - head), True, key=lambda last: not new.endswith(old[-last - 1 :]))
+    """Return the delta that turns `old`, the argument of the call `base`, into `new`."""
+
+    def starts_differ(index: int) -> bool:
+        return not new.startswith(old[: index + 1])
+
+    def ends_differ(index: int) -> bool:
+        return not new.endswith(old[-index - 1 :])
+
+    # A binary search compares whole slices in C, which avoids a Python loop over every character. The common end must
+    # not overlap the common start.
+    shorter = min(len(old), len(new))
+    head = bisect_left(range(shorter), True, key=starts_differ)
+    tail = bisect_left(range(shorter - head), True, key=ends_differ)
     return _Delta(base, head, tail, new[head : len(new) - tail])
