@@ -1,6 +1,6 @@
 """A conversation with a support agent, as one run. Each model call and each tool call is a step."""
 
-from pydantic_ai import Agent
+from pydantic_ai import Agent, ModelMessage
 
 import graft
 from graft import Retry, approval, flow, task
@@ -40,11 +40,13 @@ async def refund(order: str) -> str:
 
 @flow
 async def conversation() -> None:
-    history, messages = [], graft.requests("say", str)
+    history: list[ModelMessage] = []
+    messages = graft.requests("say", str)
     while True:
-        with graft.move_on_after("30d") as idle:
+        message = None
+        with graft.move_on_after("30d"):
             message = await anext(messages)
-        if idle.cancelled_caught:
+        if message is None:
             return
         result = await agent.run(message.data, message_history=history)
         history = result.all_messages()

@@ -4,7 +4,6 @@ from datetime import timedelta
 
 from shop_api import post
 
-import graft
 from graft import Context, flow, signal, task
 
 
@@ -36,8 +35,7 @@ def ship(ctx: Context, item: str) -> None:
 @flow
 async def checkout(item: str = "kettle", pay_within: timedelta = timedelta(days=3)) -> str:
     await reserve(item).undo(release, item)
-    with graft.fail_after(pay_within):
-        payment = await signal("paid", returns=str)
+    payment = await signal("paid", returns=str, timeout=pay_within)
     await capture(payment).undo(refund, payment)
     await ship(item)
     return f"shipped {item}, paid by {payment}"

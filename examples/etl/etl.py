@@ -39,7 +39,7 @@ def load(ctx: Context, revenue: pd.DataFrame) -> KeptFile:
 
 @task
 def best_month(revenue: pd.DataFrame) -> dict:
-    totals = revenue.groupby("month")["cents"].sum()
+    totals = pd.Series(revenue.groupby("month")["cents"].sum())
     return {"month": totals.idxmax(), "cents": totals.max()}
 
 

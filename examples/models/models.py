@@ -1,6 +1,9 @@
 # /// script
 # dependencies = ["numpy", "scikit-learn"]
 # ///
+
+# scikit-learn has no annotations, and the types that pyright infers for it are wrong.
+# pyright: reportArgumentType=false, reportReturnType=false
 import logging
 
 import numpy as np

@@ -11,11 +11,13 @@ from graft import Rejected, Retry, approval, flow, task
 
 ORDERS = {"A17": {"item": "kettle", "cents": 3490}}
 ARGUMENTS = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
-TOOLS = [{"type": "function", "function": {"name": name, "parameters": ARGUMENTS}} for name in ("look_up", "refund")]
+TOOLS: list = [
+    {"type": "function", "function": {"name": name, "parameters": ARGUMENTS}} for name in ("look_up", "refund")
+]
 
 
 @task(timeout="2m", retry=Retry(3))
-async def ask(model: str, messages: list[dict]) -> dict:
+async def ask(model: str, messages: list) -> dict:
     async with AsyncOpenAI() as client:
         completion = await client.chat.completions.create(model=model, messages=messages, tools=TOOLS)
     return completion.choices[0].message.model_dump(exclude_none=True)

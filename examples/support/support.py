@@ -12,11 +12,13 @@ from graft import approval, flow, scope, task, template
 
 ORDERS = {"A17": {"item": "kettle", "cents": 3490}}
 ARGUMENTS = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
-TOOLS = [{"type": "function", "function": {"name": name, "parameters": ARGUMENTS}} for name in ("look_up", "refund")]
+TOOLS: list = [
+    {"type": "function", "function": {"name": name, "parameters": ARGUMENTS}} for name in ("look_up", "refund")
+]
 
 
 @task(timeout="2m", retry={"attempts": 3})
-async def ask(model: str, messages: list[dict]) -> tuple[dict, list[dict], list[str]]:
+async def ask(model: str, messages: list) -> tuple[dict, list[dict], list[str]]:
     """Return the model's reply, its tool calls, and the arguments of the refunds among them."""
     async with AsyncOpenAI() as client:
         completion = await client.chat.completions.create(model=model, messages=messages, tools=TOOLS)
