@@ -28,6 +28,7 @@ A failed step's error is recorded in the run as a `graft.plan.ErrorRecord`, whic
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 
 
 class GraftError(Exception):
@@ -54,19 +55,43 @@ class GraftError(Exception):
         return Exception.__new__, (type(self), *self.args), vars(self)
 
 
+class ErrorCode(StrEnum):
+    """The values of `UsageError.code`. They cross the wire, so they never change."""
+
+    DRY_RUN_PASSED = "dry_run_passed"
+    """An upgrade that was only to be checked has passed its checks."""
+    KEY_HELD = "key_held"
+    """A retry needs a concurrency key that other runs hold."""
+    KEYS_ALREADY_CHOSEN = "keys_already_chosen"
+    """Other idempotency keys were chosen for the run."""
+    NO_KEYS_TO_CHOOSE = "no_keys_to_choose"
+    """The run has no idempotency keys to choose."""
+    SAME_PLAN = "same_plan"
+    """An upgrade would change nothing."""
+    UNKNOWN_STEP = "unknown_step"
+    """The run exists, but has no step with the given path."""
+    UNSUPPORTED_OPERATION = "unsupported_operation"
+    """The member does not know an operation, or one of its arguments."""
+
+
 class UsageError(GraftError):
     """The request is invalid, and will fail again unless it is changed.
 
     Attributes:
         fields: The problem with each argument or param that is to blame, by name. It may be incomplete.
+        code: A stable identifier (an `ErrorCode`) if callers need to recognize this error, and otherwise empty.
     """
 
     exit_code = 2
     fields: Mapping[str, str] = {}
+    code: str = ""
 
-    def __init__(self, message: str, *, hint: str | None = None, fields: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, message: str, *, hint: str | None = None, fields: Mapping[str, str] | None = None, code: str = ""
+    ) -> None:
         super().__init__(message, hint=hint)
         self.fields = dict(fields or {})
+        self.code = code
 
 
 class InvalidFlow(UsageError):
@@ -95,7 +120,7 @@ class UnknownRun(UsageError):
 
 def unknown_step(message: str, *, hint: str | None = None) -> UnknownRun:
     """Return the error for a step that an existing run lacks. It is no subclass, which older clients would not know."""
-    return UnknownRun(message, hint=hint, fields={"path": message})
+    return UnknownRun(message, hint=hint, fields={"path": message}, code=ErrorCode.UNKNOWN_STEP)
 
 
 class UnknownFlow(UsageError):

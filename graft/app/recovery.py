@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
-from graft.api.operations import DRY_RUN, DRY_RUN_PASSED, Resolve, Resume, Upgrade
+from graft.api.operations import DRY_RUN, Resolve, Resume, Upgrade
 from graft.app.analysis.outline import block_of, node_at, plan_path, run_nodes
 from graft.app.analysis.retry_preview import parked_steps
 from graft.app.analysis.upgrade_preview import describe_upgrade
 from graft.app.data_directory import find_step
 from graft.app.runs import find_target, resolve_run_id
-from graft.errors import RunConflict, UsageError
+from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.formatting import join_names
 from graft.plan import Plan
 from graft.plan.result_use import expected_result, readers
@@ -132,7 +132,7 @@ async def check_upgrade(
     try:
         await engine.submit(Upgrade(run_id, plan, base, keep, "", DRY_RUN, path, force))
     except RunConflict as error:
-        if error.message != DRY_RUN_PASSED:
+        if error.code != ErrorCode.DRY_RUN_PASSED:
             raise
 
 
@@ -152,7 +152,7 @@ async def upgrade_run(
     try:
         await engine.submit(Upgrade(run_id, plan, base, keep, reason, list(stale.reasons), path, force))
     except UsageError as error:
-        if not (stale.rerun and error.message.startswith("this member cannot do")):
+        if not (stale.rerun and error.code == ErrorCode.UNSUPPORTED_OPERATION):
             raise
         await engine.submit(Upgrade(run_id, plan, base, keep, reason, None, path, force))  # noqa: ASYNC120
         return stale.rerun

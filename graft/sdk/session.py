@@ -20,7 +20,7 @@ from attrs import Factory, define, evolve
 from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
-from graft.api.operations import SAME_PLAN, Approve, Cancel, Operation, Reject, Request, Resume, Retry, Signal, Upgrade
+from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Resume, Retry, Signal, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
@@ -35,7 +35,7 @@ from graft.app.flows.validated_params import OLD_CLUSTER, predates_validators
 from graft.app.flows.values import download_payloads, earlier_params, load_params
 from graft.app.location import Location
 from graft.app.working_directory import directory_warnings
-from graft.errors import GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.formatting import join_names
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
@@ -393,7 +393,7 @@ class Session:
             try:
                 return await self.submit(reply, Upgrade(view.run_id, program.plan, base, path=path, force=force))
             except RunConflict as error:
-                if not path and not error.message.endswith(SAME_PLAN):
+                if not path and error.code != ErrorCode.SAME_PLAN:
                     raise
         if lines := await describe_python_changes(self._service, view):
             await reply("notice", "\n".join([f"warning: run {view.run_id} keeps its code", *lines]))

@@ -31,7 +31,7 @@ from graft.api.starts import Message as StartMessage
 from graft.api.starts import Start
 from graft.api.validation import decode_params, read_json
 from graft.api.wire import encode_value, pack, unpack
-from graft.errors import GraftError, Rejected, UsageError
+from graft.errors import ErrorCode, GraftError, Rejected, UsageError
 from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.codec import encode_for_client, hash_of_encoded
@@ -229,8 +229,9 @@ def _decode_operation(request: pb.ActRequest) -> Operation:
     record = OPERATIONS.get(request.act)
     if record is None or not values.keys() <= attrs.fields_dict(record).keys():
         operation = repr(request.act[:80]) + (f" with {' and '.join(sorted(values))}" if record else "")
-        # `graft upgrade` matches the start of this message to detect an older server.
-        raise UsageError(f"this member cannot do {operation} to a run", hint=f"it supports {', '.join(OPERATIONS)}")
+        # Clients of earlier releases match the start of this message.
+        message = f"this member cannot do {operation} to a run"
+        raise UsageError(message, hint=f"it supports {', '.join(OPERATIONS)}", code=ErrorCode.UNSUPPORTED_OPERATION)
     if "data" in values:
         values["data"] = read_json(request.data, "the data")
     if "plan" in values:

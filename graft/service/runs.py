@@ -44,15 +44,15 @@ from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
 from graft.engine.engine import request_digest
-from graft.engine.failover import NO_CHOICE
+from graft.engine.failover import CHOSEN, NO_CHOICE
 from graft.engine.graph import plan_graph
 from graft.engine.operations.answers import TOO_LATE, waiting_step
 from graft.engine.records import NONE, Run, Step, answer_key, digest
 from graft.engine.registries.triggers import pinned_runs
-from graft.engine.scheduler.admission import EXISTS
+from graft.engine.scheduler.admission import EXISTS, KEY_HELD
 from graft.engine.state import State
 from graft.engine.steps import RESTART
-from graft.errors import RunConflict, UsageError, too_old, unknown_step
+from graft.errors import ErrorCode, RunConflict, UsageError, too_old, unknown_step
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, REQUEST_PREFIX, choose_keys_hint, is_async, is_function
@@ -443,7 +443,7 @@ class Runs(RunReader):
         if path is None and not force:
             self._check_cleanup(run)
         if is_dry_run:
-            raise RunConflict(DRY_RUN_PASSED)
+            raise RunConflict(DRY_RUN_PASSED, code=ErrorCode.DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)
         while True:
             command = replace(command, undo_inputs=self._undo_inputs(run), **self._host.stamp())
@@ -681,7 +681,19 @@ class Runs(RunReader):
     def _raise_if_rejected(rejection: str | None, run: Run, took_effect: bool) -> None:
         """Raise RunConflict for a rejected command, unless it is a duplicate of one that took effect."""
         if rejection is not None and not took_effect:
-            raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`")
+            code = _rejection_code(rejection)
+            raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`", code=code)
+
+
+def _rejection_code(rejection: str) -> str:
+    """Return the error code for a rejection by the engine, which members of all releases exchange as a string."""
+    if rejection == NO_CHOICE:
+        return ErrorCode.NO_KEYS_TO_CHOOSE
+    if rejection == CHOSEN:
+        return ErrorCode.KEYS_ALREADY_CHOSEN
+    if rejection.endswith(KEY_HELD):
+        return ErrorCode.KEY_HELD
+    return ""
 
 
 def has_cache(plan: Plan) -> bool:

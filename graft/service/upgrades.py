@@ -32,7 +32,7 @@ from graft.engine.driver.state.secret_params import decrypt
 from graft.engine.driver.state.values import Values
 from graft.engine.graph import BlockGraph
 from graft.engine.records import Run, Scope
-from graft.errors import Denied, InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.errors import Denied, ErrorCode, InvalidParams, RunConflict, UnknownRun, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, plan_hash
 from graft.plan.actions import FlowAction, WaitAction
@@ -75,7 +75,7 @@ def plan_upgrade(
     rerun, inside = nodes_to_rerun(changes)
     hint = f"use `graft retry {run.id}` to run steps again"
     if plan == old and (not base or is_same_base(base, run.base)) and not rerun:
-        raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint)
+        raise RunConflict(f"run {run.id} {SAME_PLAN}", hint=hint, code=ErrorCode.SAME_PLAN)
     if run.status == "succeeded" and not (rerun or inside or from_step):
         raise RunConflict(f"run {run.id} succeeded, and nothing has changed that would run again", hint=hint)
     change = "to new code" if plan == old else f"from plan {short_hash(old)} to {short_hash(plan)}"

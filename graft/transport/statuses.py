@@ -1,7 +1,7 @@
 """Wire encoding of errors: a gRPC status for generic clients, and the full error in a trailer for Graft's.
 
 The `graft-error-bin` trailer is a msgpack map of `type` (a class in graft.errors), `message`, `hint` and any
-class-specific fields. Unknown types are decoded as GraftError.
+class-specific fields, such as the `code` of a UsageError. Unknown types are decoded as GraftError.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from grpclib.const import Status
 from grpclib.metadata import encode_grpc_message
 
 from graft import errors
-from graft.errors import Denied, GraftError, Rejected, Unreachable
+from graft.errors import Denied, ErrorCode, GraftError, Rejected, Unreachable
 
 TRAILER = "graft-error-bin"
 # grpcio starts to reject metadata at 8 KiB, and base64 adds a third to the trailer.
@@ -77,6 +77,9 @@ def encode_error(error: GraftError) -> bytes:
     fields |= {name: _truncate(value, MAX_FIELD_BYTES) for name, value in fields.items() if isinstance(value, str)}
     hint = error.hint and _truncate(error.hint, MAX_TEXT_BYTES // 2)
     budget = MAX_TEXT_BYTES - len((hint or "").encode())
+    if isinstance(error, errors.UsageError):
+        # An empty code is sent too, so that the client does not infer one from the message.
+        fields["code"] = error.code
     if isinstance(error, errors.UsageError) and error.fields:
         fields["fields"] = _encode_field_errors(error.fields, budget // 2)
         budget -= len(fields["fields"].encode())
@@ -111,9 +114,34 @@ def decode_error(data: bytes) -> GraftError:
     decoded.reason = str(row.get("reason") or "")  # type: ignore[attr-defined]
     if isinstance(decoded, errors.UsageError):
         decoded.fields = msgspec.json.decode(str(row.get("fields") or "{}"), type=dict[str, str])
+        if "code" in row:
+            decoded.code = str(row["code"] or "")
+        else:
+            decoded.code = _infer_code(decoded)
     if isinstance(decoded, errors.InvalidFlow):
         decoded.diagnostics = ()
     return decoded
+
+
+def _infer_code(error: errors.UsageError) -> str:
+    """Return the code of an error from a server of a release that sends none.
+
+    Such a server identifies these errors only by their text, so this is the one place where a client matches it. The
+    strings are copies of what those releases send, and must not follow changes to today's messages.
+    """
+    if isinstance(error, errors.UnknownRun) and "path" in error.fields:
+        return ErrorCode.UNKNOWN_STEP
+    if error.message.startswith("this member cannot do"):
+        return ErrorCode.UNSUPPORTED_OPERATION
+    if not isinstance(error, errors.RunConflict):
+        return ""
+    if error.message == "this was a dry run: the upgrade passed its checks":
+        return ErrorCode.DRY_RUN_PASSED
+    if error.message.endswith("already uses this plan"):
+        return ErrorCode.SAME_PLAN
+    if error.message.endswith("try again when that has ended"):
+        return ErrorCode.KEY_HELD
+    return ""
 
 
 def status_to_error(status: Status, message: str, trailers: Mapping[str, Any] | None, address: str) -> GraftError:

@@ -118,7 +118,7 @@ def to_problem(error: GraftError) -> Problem:
     fields = error.fields if isinstance(error, errors.UsageError) else {}
     if isinstance(error, HttpError):
         status, code = error.status, error.code
-    elif isinstance(error, errors.UnknownRun) and "path" in fields:
+    elif isinstance(error, errors.UnknownRun) and error.code == errors.ErrorCode.UNKNOWN_STEP:
         status, code = 404, "unknown_step"
     elif isinstance(error, errors.Rejected):
         status, code = REJECTIONS.get(error.reason, 503), error.reason

@@ -215,8 +215,9 @@ async def test_a_dry_run_checks_every_page_and_changes_nothing(local, project, m
     await local.reach("go")
     with pytest.raises(RunConflict, match=r"price\(x=4\).*price\(x=9\)"):
         await project.upgrade(local, body.replace("4", "9"), data=DRY_RUN)
-    with pytest.raises(RunConflict, match=DRY_RUN_PASSED):
+    with pytest.raises(RunConflict, match=DRY_RUN_PASSED) as passed:
         await project.upgrade(local, body.replace("return values", "return 0"), data=DRY_RUN)
+    assert passed.value.code == "dry_run_passed"
     await local.runs.signal("r", "go")
     assert await local.result() == [2, 4, 6, 8]
 

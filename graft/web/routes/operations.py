@@ -14,8 +14,7 @@ from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
 from graft.api.json_records import walk_steps
 from graft.api.protocol import Service
-from graft.engine.scheduler.admission import KEY_HELD
-from graft.errors import GraftError, RunConflict
+from graft.errors import ErrorCode, GraftError, RunConflict
 from graft.statuses import FINAL
 from graft.web.problems import Problem, to_problem
 from graft.web.records import ReasonRequest, StartIfAbsent
@@ -205,7 +204,8 @@ async def for_each_run(run_ids: Iterable[str], operation: Callable[[str], Awaita
             try:
                 await operation(run_id)
             except GraftError as error:
-                failures[run_id] = BulkFailure(run_id, to_problem(error), error.message.endswith(KEY_HELD))
+                is_blocked = isinstance(error, RunConflict) and error.code == ErrorCode.KEY_HELD
+                failures[run_id] = BulkFailure(run_id, to_problem(error), is_blocked)
 
     async with trio.open_nursery() as nursery:
         for _ in range(BULK_CONCURRENCY):

@@ -17,7 +17,7 @@ from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName, StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
-from graft.errors import RunConflict, UsageError
+from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.plan.calls import KEY_CHOICES
 from graft.statuses import FINAL, MANUAL
 
@@ -87,7 +87,6 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
     choose `new`, so that a new message is not taken for a lost one. You can choose before a message arrives.
     """
     from graft.cli.session import run_with_service
-    from graft.engine.failover import CHOSEN, NO_CHOICE
 
     if is_all == bool(runs):
         raise UsageError("specify either runs or --all")
@@ -104,7 +103,7 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
             try:
                 await engine.submit(ChooseKeys(remaining[0], keys, reason, force))
             except RunConflict as error:
-                if not (is_all and error.message.endswith((NO_CHOICE, CHOSEN))):
+                if not (is_all and error.code in (ErrorCode.NO_KEYS_TO_CHOOSE, ErrorCode.KEYS_ALREADY_CHOSEN)):
                     note(f"error: {error.message}")
                     code = exit_codes.FAILED
             else:
