@@ -8,7 +8,6 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-from graft import flow_runtime
 from graft.import_aliases import AliasImporter
 from graft.version import __version__ as __version__
 
@@ -25,6 +24,10 @@ if TYPE_CHECKING:
     from graft.async_flows.exceptions import Rejected as Rejected
     from graft.async_flows.exceptions import StepFailed as StepFailed
     from graft.async_flows.exceptions import StepTimedOut as StepTimedOut
+    from graft.async_flows.inline_steps import step as step
+    from graft.async_flows.interaction import Request as Request
+    from graft.async_flows.interaction import publish as publish
+    from graft.async_flows.interaction import requests as requests
     from graft.async_flows.scopes import CancelScope as CancelScope
     from graft.async_flows.scopes import Nursery as Nursery
     from graft.async_flows.scopes import fail_after as fail_after
@@ -87,20 +90,9 @@ if TYPE_CHECKING:
     from graft_dsl.python import template as template
     from graft_dsl.python import until as until
     from graft_dsl.python import value as value
-    from graft_dsl.python.inline_steps import step as step
-    from graft_dsl.python.interaction import Request as Request
-    from graft_dsl.python.interaction import publish as publish
-    from graft_dsl.python.interaction import requests as requests
 
 sys.meta_path.append(AliasImporter())
 
-flow_runtime.run = lambda flow, params: sys.modules[__name__].run(flow, params)
-flow_runtime.validators = lambda flow: import_module("graft.app.flows.validated_params").validators_of(flow)
-flow_runtime.display = lambda flow: import_module("graft.app.flows.flow_objects").display_data(flow)
-flow_runtime.parameters = lambda function: import_module("graft.usercode.functions").parameters_of(function)
-flow_runtime.convert = lambda *args: import_module("graft.usercode.typed_arguments").convert_result(*args)
-flow_runtime.restore = lambda *args: import_module("graft.sdk.results").restore_sub_flow(*args)
-flow_runtime.template = lambda *args: import_module("graft.app.flows.templates").template_of(*args)
 
 _FLOW_API = """
     Param Planned Retry approval error_of errors_of exec_ expression fail finally_ flow fn http index item notify repeat
@@ -121,10 +113,10 @@ _MODULES = {
     "Secret": "graft.usercode.secret",
     "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
-    "step": "graft_dsl.python.inline_steps",
+    "step": "graft.async_flows.inline_steps",
     "RequestRejected": "graft.errors",
     **dict.fromkeys(("PublishedState", "StreamItem"), "graft.api.interaction"),
-    **dict.fromkeys(("Request", "publish", "requests"), "graft_dsl.python.interaction"),
+    **dict.fromkeys(("Request", "publish", "requests"), "graft.async_flows.interaction"),
     **dict.fromkeys(("now", "random", "restart", "uuid4"), "graft.async_flows.api"),
     **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
     **dict.fromkeys(
@@ -137,7 +129,7 @@ _MODULES = {
 }
 
 # For `from graft import *`, which must not shadow the `run` or `random` of an existing program.
-_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft.api", "graft.errors", "graft_dsl.python.")
+_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft.api", "graft.errors")
 __all__ = [name for name, module in _MODULES.items() if not module.startswith(_NOT_EXPORTED)]
 
 

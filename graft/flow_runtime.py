@@ -1,37 +1,68 @@
-"""The operations on a flow object that need more than the language: `graft_dsl` calls them, and `graft` provides them.
+"""The implementation of `graft_dsl.python.runtime.Runtime`: what calling a task or a flow does outside a `def` flow.
 
-The attributes are set when the `graft` package is imported, which is before any module can import this one.
+Calling a task as a plain function also comes here, so each operation imports only what it needs.
 """
 
 from __future__ import annotations
 
-from contextvars import ContextVar
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, NoReturn
 
-TYPE_CHECKING = False  # `graft` imports this module, and must not import `typing`
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
+import graft
+from graft.async_flows.current import running, running_loop
+from graft_dsl.python.runtime import Runtime
+from graft_dsl.python.steps import FlowFile, FlowFunction, Task
 
-run: Callable[[Any, dict[str, Any]], Any]
-"""Run a flow with params, and return its outputs."""
 
-validators: Callable[[Any], Any]
-"""Return the targets of the steps that validate a flow's params, as attributes."""
+class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile]):
+    """The runtime of this process."""
 
-display: Callable[[Any], dict[str, str]]
-"""Return a flow's graph, or its errors, by MIME type."""
+    def run_flow(self, flow: FlowFunction | FlowFile, params: dict[str, Any]) -> Any:
+        return graft.run(flow, params)
 
-parameters: Callable[[Any], tuple[list[str], bool, str | None]]
-"""Return the parameters of a task's function, whether it accepts any others, and the one for its `Context`."""
+    def validators_of(self, flow: FlowFunction) -> object:
+        from graft.app.flows.validated_params import validators_of
 
-restore: Callable[[Any, Any, Any], Any]
-"""Return the result of a flow that is not async, given its stored outputs and a decoder."""
+        return validators_of(flow)
 
-convert: Callable[[Any, Any, Any], Any]
-"""Convert a stored value to an annotation, given a decoder. Raises ValueError."""
+    def display(self, flow: FlowFunction) -> dict[str, str]:
+        from graft.app.flows.flow_objects import display_data
 
-template: Callable[..., bytes]
-"""Compile a step of an async flow (`graft.app.flows.templates`)."""
+        return display_data(flow)
 
-running: ContextVar[Any] = ContextVar("graft_async_flow", default=None)
-"""The `graft.async_flows.execution.Execution` that the calling code belongs to, or None."""
+    def is_async_flow_running(self) -> bool:
+        return running.get() is not None
+
+    def call_task(self, task: Task[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+        from graft.async_flows.calls import call_task
+
+        return call_task(task, args, kwargs)
+
+    def call_flow(self, flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+        from graft.async_flows.calls import call_flow
+
+        return call_flow(flow, args, kwargs)
+
+    def call_map(
+        self,
+        target: Task[..., Any] | FlowFunction | FlowFile,
+        items: Iterable[Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Awaitable[Any]:
+        from graft.async_flows.calls import call_map
+
+        return call_map(target, items, args, kwargs)
+
+    def call_builtin(
+        self, verb: Callable[..., Any], name: str, payload: object, keys: dict[str, Any]
+    ) -> Awaitable[Any]:
+        from graft.async_flows.calls import call_builtin
+
+        return call_builtin(verb, name, payload, keys)
+
+    def declare_secret(self, name: str, source: dict[str, str]) -> None:
+        running_loop().secrets.setdefault(name, source)
+
+    def refuse(self, problem: str, hint: str) -> NoReturn:
+        running_loop().refuse(problem, hint)

@@ -26,6 +26,8 @@ MOVED = {
     "graft.sdk.library": "graft.sdk",
     "graft.server": "graft.member.server",
     "graft.targets": "graft.usercode",
+    "graft_dsl.python.inline_steps": "graft.async_flows.inline_steps",
+    "graft_dsl.python.interaction": "graft.async_flows.interaction",
     # Merged into other modules. They defined public records, which programs may have stored.
     **dict.fromkeys(("graft.api.audit", "graft.api.receipts", "graft.api.tokens"), "graft.api.access"),
     **dict.fromkeys(("graft.api.quotas", "graft.api.results"), "graft.api.resources"),

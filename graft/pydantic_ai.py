@@ -22,7 +22,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import graft
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import current as current_flow
 from graft.async_flows.loop import InlineExecutor
 from graft.errors import UsageError
 from graft.usercode.context import Context
@@ -136,7 +136,7 @@ class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
     def external_event_waiter(self) -> durable.ExternalEventWaiter | None:
         # In an older history, the wait has raised `UserError`, which the flow may have handled.
-        return _SignalWaiter(self._tool_options) if flow_runtime.running.get().history_version >= 1 else None
+        return _SignalWaiter(self._tool_options) if current_flow.running_loop().history_version >= 1 else None
 
     def get_default_run_id(self) -> str | None:
         return str(graft.uuid4()) if _in_flow() else None
@@ -155,7 +155,7 @@ class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
 
 def _in_flow() -> bool:
-    return flow_runtime.running.get() is not None
+    return current_flow.running.get() is not None
 
 
 def _now() -> datetime:

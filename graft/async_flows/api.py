@@ -6,30 +6,27 @@ import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn
 
-from graft.async_flows.execution import Execution, Restart
-from graft.async_flows.scopes import current_task
-
-
-def _execution(caller: str) -> Execution:
-    loop, _ = current_task(f"graft.{caller}")
-    assert isinstance(loop, Execution)
-    return loop
+from graft.async_flows.exceptions import Restart
+from graft.async_flows.step_loop import current_task
+from graft.async_flows.steps import check_awaited
 
 
 def now() -> datetime:
     """Return the time, in UTC, at which the flow started or its latest step finished. It never goes backwards."""
-    execution = _execution("now")
-    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=execution.started_at + round(execution.now * 1000))
+    loop, _ = current_task("graft.now")
+    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=loop.started_at + round(loop.now * 1000))
 
 
 def random() -> float:
     """Return a random number from 0 up to 1. For other distributions, use `random.Random(graft.random())`."""
-    return _execution("random").draw().random()
+    loop, _ = current_task("graft.random")
+    return loop.randomness.draw(loop.position).random()
 
 
 def uuid4() -> uuid.UUID:
     """Return a random UUID. It is not suitable as a secret."""
-    return uuid.UUID(int=_execution("uuid4").draw().getrandbits(128), version=4)
+    loop, _ = current_task("graft.uuid4")
+    return uuid.UUID(int=loop.randomness.draw(loop.position).getrandbits(128), version=4)
 
 
 def restart(**params: Any) -> NoReturn:
@@ -49,4 +46,13 @@ def restart(**params: Any) -> NoReturn:
             await sleep("30d")
             graft.restart(month=month + 1)
     """
-    raise Restart(_execution("restart").encode_params(params))
+    loop, _ = current_task("graft.restart")
+    if unknown := params.keys() - loop.param_names:
+        loop.refuse(f"the flow has no param `{min(unknown)}`", "pass `graft.restart` only the flow's params")
+    stored = dict(loop.restart_params)
+    for name, value in params.items():
+        # A secret param that keeps its value is not stored again.
+        if loop.services.secret_param(value) != name:
+            check_awaited(value)
+            stored[name] = loop.store_argument(name, value)
+    raise Restart(stored)

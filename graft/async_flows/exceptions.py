@@ -33,7 +33,10 @@ class StepFailed(Exception):
 
     def __init__(self, type: str, title: str, detail: str = "", step: str = "") -> None:
         super().__init__(type, title, detail, step)
-        self.type, self.title, self.detail, self.step = type, title, detail, step
+        self.type = type
+        self.title = title
+        self.detail = detail
+        self.step = step
 
     def __str__(self) -> str:
         return ": ".join((self.type, self.title, *self.detail.strip().splitlines()[-1:]))
@@ -47,7 +50,10 @@ class StepTimedOut(StepFailed, TimeoutError):
 
     def __init__(self, type: str, title: str, detail: str = "", step: str = "") -> None:
         TimeoutError.__init__(self, title)
-        self.type, self.title, self.detail, self.step = type, title, detail, step
+        self.type = type
+        self.title = title
+        self.detail = detail
+        self.step = step
 
 
 class Rejected(StepFailed):
@@ -56,6 +62,10 @@ class Rejected(StepFailed):
 
 class FlowError(GraftError):
     """A flow has done something that an async flow cannot do. It fails, even if it catches this exception."""
+
+
+class Restart(BaseException):
+    """Raised by `graft.restart`. `args[0]` is a table of stored params."""
 
 
 class Origin(NamedTuple):
@@ -94,7 +104,8 @@ def chain_of(error: BaseException) -> Iterator[BaseException]:
 
     A cancellation inside a task, such as the cause of its `TimeoutError`, is left out: it is not one of the flow.
     """
-    errors, seen = [error], {id(error)}
+    errors = [error]
+    seen = {id(error)}
     for current in errors:
         if not (isinstance(current, asyncio.CancelledError) and IS_REBUILT in vars(current)):
             yield current

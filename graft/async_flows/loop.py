@@ -7,6 +7,8 @@ in asyncio and anyio would still differ between processes, or never come to rest
 * anyio cancels the tasks of nested scopes in such an order. So the tasks that it cancels wake in order of creation.
 * anyio repeats a cancellation on every iteration until the task exits, which a step delays until the engine confirms
   it. Those callbacks do not keep the loop from being idle.
+
+The order of callbacks decides which calls a flow makes. Changing it needs a new `HISTORY_VERSION`.
 """
 
 from __future__ import annotations
@@ -14,101 +16,103 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from itertools import count
-from types import CoroutineType, FrameType
-from typing import Any, Final, NamedTuple, NoReturn
+from types import AsyncGeneratorType, CoroutineType
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
+from graft.async_flows import interpreter
+from graft.async_flows.cancellation import Interruption, TaskCancellation
 from graft.async_flows.source_lines import calling_line
 from graft.async_flows.unwinding import unwinding_position
 
-_AbstractLoop: Any = asyncio.AbstractEventLoop  # its stubs declare every method abstract
+if TYPE_CHECKING:
+    # asyncio's stubs declare every method of a loop abstract, although a loop may leave out those for I/O.
+    _AbstractLoop = object
+else:
+    _AbstractLoop = asyncio.AbstractEventLoop
 
-SLEEP_CALLBACK: Final = "_set_result_unless_cancelled"  # the name of the callback of `asyncio.sleep`
-ANYIO_POLL: Final = "_deliver_cancellation"  # the name of anyio's callback
-ANYIO_MESSAGE: Final = "Cancelled via cancel scope"
+T = TypeVar("T")
+
 IN_A_TASK: Final = "move it into a `@task`, and await that"
 _AS_TASKS: Final = "wrap each in `asyncio.create_task()` first"
-
-
-def is_from_anyio(message: object) -> bool:
-    """Return whether the message of a cancellation is that of one of anyio's cancel scopes."""
-    return isinstance(message, str) and message.startswith(ANYIO_MESSAGE)
+_PRUNE_EVERY: Final = 64  # generators
 
 
 class InlineExecutor(Executor):
     """An executor whose functions a flow calls directly, for libraries that send every plain function to one."""
 
 
-class Future(asyncio.Future[Any]):
+class Future(asyncio.Future[T]):
+    """A future whose hash is the same in every replay."""
+
     def __init__(self, loop: FlowLoop) -> None:
         self._hash = loop.next_hash()
-        super().__init__(loop=loop)
+        super().__init__(loop=loop.as_asyncio())
 
     def __hash__(self) -> int:
         return self._hash
 
 
-class StepWaiter(Future):
+class StepWaiter(Future[T]):
     """A future that its task's cancellation does not complete, because the step has to stop first."""
 
-    def __init__(self, loop: FlowLoop, on_cancel: Callable[[Any], None]) -> None:
+    def __init__(self, loop: FlowLoop, on_cancel: Callable[[object], None]) -> None:
         super().__init__(loop)
-        self._loop_, self._on_cancel = loop, on_cancel
+        self._flow_loop = loop
+        self._on_cancel = on_cancel
 
-    def cancel(self, msg: Any = None) -> bool:
-        if self.done() or self._loop_.is_draining:
+    def cancel(self, msg: object = None) -> bool:
+        if self.done() or self._flow_loop.is_draining:
             return super().cancel(msg)
         self._on_cancel(msg)
         return True
 
 
-class Interruption(NamedTuple):
-    """A call of `Task.cancel` that has interrupted a step. `depth` is the task's `cancelling()` count after it."""
-
-    message: Any
-    depth: int
-
-
-class Surroundings(NamedTuple):
-    """What could still cancel a task from outside a timeout block, when the block's deadline was set."""
-
-    scopes: frozenset[int]  # the numbers of the enclosing cancel scopes that were not cancelled yet
-    is_interruptible: bool  # the task had no `Interruption` yet
-
-
 class Task(asyncio.Task[Any]):
-    """A branch of the flow.
+    """A branch of the flow."""
 
-    Attributes:
-        scope: The innermost `graft.CancelScope` around it, or None.
-        delivered: The cancelled scopes for which it has received a CancelledError.
-        interruption: Set until the cancellation is withdrawn. Meanwhile, further steps are cancelled too.
-        frontier: The ordinals of the calls that its next call follows, for drawing the graph.
-        is_observed: Something has awaited or cancelled it, or has read its result.
-        is_retrieved: Something has awaited it or has read its result, so a failure has not gone unseen.
-        timed_out_in: The surroundings of its timeout block that has expired last (`scopes.is_overruled`).
-        unwinds: `Call.unwinds` of the code that created it.
-    """
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], loop: FlowLoop, line: str, **options: Any) -> None:
+        self._hash = loop.next_hash()
+        self._flow_loop = loop
 
-    def __init__(self, coroutine: Any, loop: FlowLoop, line: str, **options: Any) -> None:
-        self._hash, self._loop_ = loop.next_hash(), loop
-        self.number, self.line, self.parent = next(loop.task_numbers), line, loop.current_task()
-        self.scope: Any = None
-        self.delivered: set[int] = set()
-        self.interruption: Interruption | None = None
-        self.inherited: tuple[int, ...] = () if self.parent is None else tuple(self.parent.frontier)
-        self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
-        self.nursery: str = "" if self.parent is None else self.parent.nursery
+        # Its place in the order of creation. The task of the flow's function has 0.
+        self.number = next(loop.task_numbers)
+
+        # The line of user code that has created it.
+        self.line = line
+
+        # The task that has created it. This is cleared when it finishes, so that finished tasks can be freed.
+        self.parent = loop.current_task()
+
+        self.cancellation = TaskCancellation()
+
+        # Something has awaited it, cancelled it, added a callback or read its result. A task that is still unobserved
+        # when the function returns was forgotten, which fails the flow.
         self.is_observed = False
+
+        # Something has awaited it or read its result. A failure without this has gone unseen, which gets a warning.
         self.is_retrieved = False
-        self.timed_out_in: Surroundings | None = None
-        self.unwinds: int = unwinding_position(self.parent)
+
+        # The next three are only for drawing the run's graph. `frontier` is the ordered set of the ordinals of the
+        # calls that its next call follows. It starts as `inherited`, its parent's. `nursery` is as in `Call.nursery`.
+        self.inherited: tuple[int, ...] = ()
+        self.nursery = ""
+        inherited_unwinding = 0
+        if self.parent is not None:
+            self.inherited = tuple(self.parent.frontier)
+            self.nursery = self.parent.nursery
+            inherited_unwinding = self.parent.unwinds
+        self.frontier: dict[int, None] = dict.fromkeys(self.inherited)
+
+        # `Call.unwinds` of the code that has created it.
+        self.unwinds: int = unwinding_position(inherited_unwinding)
+
         options["name"] = options.get("name") or f"Task-{self.number}"
-        super().__init__(coroutine, loop=loop, **options)
+        super().__init__(coroutine, loop=loop.as_asyncio(), **options)
         super().add_done_callback(loop.task_finished)
 
     def __hash__(self) -> int:
@@ -116,88 +120,112 @@ class Task(asyncio.Task[Any]):
 
     @property
     def waiter(self) -> asyncio.Future[Any] | None:
-        """The future on which it is blocked."""
-        waiter: asyncio.Future[Any] | None = self._fut_waiter  # type: ignore[attr-defined]
-        return None if waiter is None or waiter.done() else waiter
+        """The future on which it is blocked, or None if it is running or about to run."""
+        waiter = interpreter.awaited_future(self)
+        if waiter is None or waiter.done():
+            return None
+        return waiter
 
     @property
     def failure(self) -> BaseException | None:
         """The exception that it has raised, if any. Reading this does not count as observing it."""
-        return super().exception() if self.done() and not self.cancelled() else None
+        if not self.done() or self.cancelled():
+            return None
+        return super().exception()
 
-    def cancel(self, msg: Any = None) -> bool:
+    def cancel(self, msg: object = None) -> bool:
         self.is_observed = True
-        self._loop_.cancellations += 1
-        is_repeated = is_from_anyio(msg)
-        if self.interruption is None and isinstance(self.waiter, StepWaiter) and not is_repeated:
-            self.interruption = Interruption(msg, self.cancelling() + 1)
-        with self._loop_.waking(self, is_anyio=is_repeated):
+        self._flow_loop.cancellations += 1
+        is_anyio = interpreter.is_from_anyio(msg)
+        # anyio needs no `Interruption`, since it repeats its cancellation by itself.
+        if self.cancellation.interruption is None and isinstance(self.waiter, StepWaiter) and not is_anyio:
+            self.cancellation.interruption = Interruption(msg, self.cancelling() + 1)
+        with self._flow_loop.waking(self, is_anyio=is_anyio):
             return super().cancel(msg)
 
     def uncancel(self) -> int:
         remaining = super().uncancel()
-        if self.interruption is not None and remaining < self.interruption.depth:
-            self.interruption = None
-        # `asyncio.timeout` lets the CancelledError pass if another request remains, such as that of an outer scope.
-        return remaining + self._loop_.has_overruling_scope(self)
+        interruption = self.cancellation.interruption
+        if interruption is not None and remaining < interruption.depth:
+            self.cancellation.interruption = None
+        if self.cancellation.overruling_scope() is not None:
+            # `asyncio.timeout` lets the CancelledError pass if another request remains.
+            return remaining + 1
+        return remaining
 
-    def add_done_callback(self, fn: Any, /, **options: Any) -> None:
+    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:
         self.is_observed = True
         super().add_done_callback(fn, **options)
 
-    def __await__(self) -> Any:
-        self.is_observed = self.is_retrieved = True
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._mark_retrieved()
         return super().__await__()
 
     def result(self) -> Any:
-        self.is_observed = self.is_retrieved = True
+        self._mark_retrieved()
         return super().result()
 
     def exception(self) -> BaseException | None:
-        self.is_observed = self.is_retrieved = True
+        self._mark_retrieved()
         return super().exception()
 
+    def _mark_retrieved(self) -> None:
+        self.is_observed = True
+        self.is_retrieved = True
 
-class FlowLoop(_AbstractLoop):  # type: ignore[misc]
-    """The event loop of one flow. Its owner provides the time, the timers and the handling of errors.
 
-    Attributes:
-        history_version: See `graft.plan.calls.HISTORY_VERSION`. It is set before any user code runs.
-        now: Seconds since the history started.
-        tasks: The unfinished tasks, by number.
-        unobserved: The tasks that failed, and that nothing has observed so far.
-        unretrieved: The tasks that have failed since the owner last took them, whose exception was not read then.
-        cancellations: Counts the requests to cancel a task or a scope.
-    """
+class FlowLoop(_AbstractLoop):
+    """The event loop of one flow. Its subclass `StepLoop` provides the timers and the handling of errors."""
 
     def __init__(self, seed: int) -> None:
+        # See `graft.plan.calls.HISTORY_VERSION`. It is set before any user code runs.
         self.history_version = 0
-        self.now, self.cancellations, self.is_draining = 0.0, 0, False
-        self.tasks: dict[int, Task] = {}
-        self.unobserved: list[Task] = []
-        self.unretrieved: list[Task] = []
-        self.generators: list[AsyncGenerator[Any, Any]] = []
-        self.task_numbers = count()
-        self._seed, self._hashes = seed, count()
-        self._ready: deque[asyncio.Handle] = deque()
-        self._from_outside: deque[asyncio.Handle] = deque()
-        self._polls: list[asyncio.Handle] = []
-        self._woken: list[tuple[int, asyncio.Handle]] = []
-        self._waking: Task | None = None
 
-    # Provided by the owner
+        # The seconds since the history started. It changes only between events, and never decreases.
+        self.now = 0.0
+
+        # The coroutine is being unwound to free it. Its steps then raise a cancellation instead of starting.
+        self.is_draining = False
+
+        # The number of requests so far to cancel a task or a scope.
+        self.cancellations = 0
+
+        # The unfinished tasks, by number.
+        self.tasks: dict[int, Task] = {}
+        self.task_numbers = count()
+
+        # The tasks that were not `is_observed` when they failed.
+        self.unobserved: list[Task] = []
+
+        # The tasks that were not `is_retrieved` when they failed. `FlowRun` empties this whenever the loop is idle.
+        self.unretrieved: list[Task] = []
+
+        # The async generators that have started, and that may not have finished.
+        self.generators: list[AsyncGeneratorType[Any, Any]] = []
+
+        self._seed = seed
+        self._hashes = count()
+
+        # The callbacks of the next iteration.
+        self._ready: deque[asyncio.Handle] = deque()
+
+        # The callbacks that inline steps have scheduled from other threads.
+        self._from_outside: deque[asyncio.Handle] = deque()
+
+        # anyio's repeated cancellations. They run at the end of each iteration, but do not count as work to do.
+        self._polls: list[asyncio.Handle] = []
+
+        # While `_waking` is a task that is being cancelled, new callbacks wait in `_woken` with that task's number.
+        # They are sorted by it before they are ready.
+        self._waking: Task | None = None
+        self._woken: list[tuple[int, asyncio.Handle]] = []
+
+    # Provided by `StepLoop`
 
     def timer_added(self, handle: asyncio.TimerHandle, callback: Callable[..., object]) -> None:
         raise NotImplementedError
 
-    def has_overruling_scope(self, task: Task) -> bool:
-        """Return whether a cancel scope around the task's expired timeout block was cancelled too."""
-        raise NotImplementedError
-
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        raise NotImplementedError
-
-    def task_created(self, creator: Task) -> None:
         raise NotImplementedError
 
     def coroutine_dropped(self, name: str, line: str) -> None:
@@ -208,35 +236,38 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         """Fail the flow, whether or not it catches the exception that this raises."""
         raise NotImplementedError
 
-    def nursery_label(self) -> str:
-        raise NotImplementedError
-
     # Running
+
+    def as_asyncio(self) -> asyncio.AbstractEventLoop:
+        """Return this loop, with the type that it has at run time."""
+        return cast("asyncio.AbstractEventLoop", self)
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Make this the thread's running loop."""
-        outer, hooks = asyncio.events._get_running_loop(), sys.get_asyncgen_hooks()
-        asyncio.events._set_running_loop(self)
+        outer = interpreter.get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
+        interpreter.set_running_loop(self.as_asyncio())
         sys.set_asyncgen_hooks(self._track_generator, None)
         try:
             yield
         finally:
             sys.set_asyncgen_hooks(*hooks)
-            asyncio.events._set_running_loop(outer)
+            interpreter.set_running_loop(outer)
 
     def _track_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Keep a generator until the flow ends, so that its cleanup does not depend on the garbage collector."""
-        if not len(self.generators) % 64:
-            self.generators[:] = [other for other in self.generators if other.ag_frame is not None]  # type: ignore[attr-defined]
-        self.generators.append(generator)
+        if len(self.generators) % _PRUNE_EVERY == 0:
+            self.generators[:] = [other for other in self.generators if other.ag_frame is not None]
+        self.generators.append(cast("AsyncGeneratorType[Any, Any]", generator))
 
     def run_once(self) -> bool:
         """Run one iteration, and return whether there is more to do."""
-        self._flush()
+        self._flush_woken()
         for _ in range(len(self._ready)):
             self._run(self._ready.popleft())
-        polls, self._polls = self._polls, []
+        polls = self._polls
+        self._polls = []
         for handle in polls:
             self._run(handle)
         return bool(self._ready)
@@ -250,15 +281,19 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         self._ready.append(handle)
 
     def _run(self, handle: asyncio.Handle) -> None:
-        if not handle.cancelled():
-            with suppress(SystemExit, KeyboardInterrupt):  # the task that raised it also passes it to its waiter
-                handle._run()
-            self._flush()
+        if handle.cancelled():
+            return
+        # The task that has raised one of these also passes it to its waiter.
+        with suppress(SystemExit, KeyboardInterrupt):
+            interpreter.run_callback(handle)
+        self._flush_woken()
 
-    def _flush(self) -> None:
-        if self._woken:
-            self._ready += (handle for _, handle in sorted(self._woken, key=lambda entry: entry[0]))
-            self._woken.clear()
+    def _flush_woken(self) -> None:
+        if not self._woken:
+            return
+        self._woken.sort(key=lambda entry: entry[0])
+        self._ready.extend(handle for _, handle in self._woken)
+        self._woken.clear()
 
     @contextmanager
     def waking(self, task: Task, *, is_anyio: bool = False) -> Iterator[None]:
@@ -267,7 +302,7 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         In a history of version 0, that applies to every cancellation.
         """
         outer = self._waking
-        if is_anyio or not self.history_version:
+        if is_anyio or self.history_version == 0:
             self._waking = task
         try:
             yield
@@ -277,32 +312,38 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     # Tasks
 
     def next_hash(self) -> int:
-        return hash((self._seed, next(self._hashes)))  # asyncio keeps the tasks of all loops in one set
+        # The seed is included because asyncio keeps the tasks of all loops in one set.
+        return hash((self._seed, next(self._hashes)))
 
     def user_line(self) -> str:
-        line, task = calling_line(sys._getframe(1), FlowLoop.run_once.__code__), self.current_task()
-        return line or ("" if task is None else task.line)
+        """Return the line of user code that is running, or else the one that has created the running task."""
+        line = calling_line(sys._getframe(1), FlowLoop.run_once.__code__)
+        if not line and (task := self.current_task()) is not None:
+            return task.line
+        return line
 
     def current_task(self) -> Task | None:
-        task = asyncio.current_task(self)
+        task = asyncio.current_task(self.as_asyncio())
         return task if isinstance(task, Task) else None
 
     def create_future(self) -> asyncio.Future[Any]:
-        caller = sys._getframe(1)
-        if caller.f_code.co_name == "_wait" and _is_asyncio(caller):
-            awaited = caller.f_locals.get("fs", ())
-            if len(awaited) > 1 and not all(isinstance(future, (Future, Task)) for future in awaited):
-                self.refuse("`asyncio.wait` returns these futures in an order that cannot be replayed", _AS_TASKS)
+        awaited = interpreter.futures_of_wait(sys._getframe(1))
+        if len(awaited) > 1 and not all(isinstance(future, (Future, Task)) for future in awaited):
+            self.refuse("`asyncio.wait` returns these futures in an order that cannot be replayed", _AS_TASKS)
         return Future(self)
 
-    def create_task(self, coro: Any, **options: Any) -> Task:
-        if isinstance(coro, CoroutineType) and _is_in_as_completed(sys._getframe(1)):
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> Task:
+        if isinstance(coro, CoroutineType) and interpreter.is_in_as_completed(sys._getframe(1)):
             coro.close()
             self.refuse("`asyncio.as_completed` starts coroutines in an order that cannot be replayed", _AS_TASKS)
         options.pop("eager_start", None)
         task = self.start_task(coro, **options)
-        if task.parent is not None:
-            self.task_created(task.parent)
+        creator = task.parent
+        if creator is not None and creator.cancellation.cancelled_scope() and not creator.cancellation.handled():
+            # The creator has swallowed a scope's cancellation, and the new task is outside that scope. Cancelling the
+            # creator again reaches the task as soon as it is awaited.
+            creator.cancellation.delivered.clear()
+            self.deliver_cancellation(creator)
         return task
 
     def start_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> Task:
@@ -310,47 +351,69 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
         self.tasks[task.number] = task
         return task
 
-    def task_finished(self, task: Any) -> None:
+    def task_finished(self, task: Task) -> None:
         del self.tasks[task.number]
         if task.failure is not None and not task.is_observed:
             self.unobserved.append(task)
         if task.failure is not None and not task.is_retrieved:
             self.unretrieved.append(task)
-        if (parent := task.parent) is not None and tuple(task.frontier) != task.inherited:
+        if task.parent is not None and tuple(task.frontier) != task.inherited:
+            # The parent's next call follows this task's last calls, instead of the calls that those followed.
             for ordinal in task.inherited:
-                parent.frontier.pop(ordinal, None)
-            parent.frontier |= task.frontier
+                task.parent.frontier.pop(ordinal, None)
+            task.parent.frontier |= task.frontier
         task.parent = None
         if self.is_draining and task.cancelled():
+            # Reading the result releases the exception, and with it a reference cycle through its frames.
             with suppress(asyncio.CancelledError):
-                task.result()  # which releases the exception, and with it a cycle through its frames
+                task.result()
+
+    def deliver_cancellation(self, task: Task) -> None:
+        """Interrupt a task that is in a cancelled scope as soon as it blocks, unless it is already unwinding."""
+        scope = task.cancellation.cancelled_scope()
+        if task.done() or scope is None or task.cancellation.is_unwinding():
+            return
+        waiter = task.waiter
+        if waiter is None:
+            self.call_soon(self.deliver_cancellation, task)
+            return
+        task.cancellation.delivered.add(scope.number)
+        with self.waking(task):
+            waiter.cancel(scope)
 
     # The rest of asyncio's interface
 
-    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
-        handle = asyncio.Handle(callback, args, self, context)
-        if asyncio.events._get_running_loop() is not self:
+    def call_soon(
+        self, callback: Callable[..., object], *args: object, context: Context | None = None
+    ) -> asyncio.Handle:
+        handle = asyncio.Handle(callback, args, self.as_asyncio(), context)
+        if interpreter.get_running_loop() is not self.as_asyncio():
             self._from_outside.append(handle)
         elif self._waking is not None:
             self._woken.append((self._waking.number, handle))
-        elif getattr(callback, "__name__", "") == ANYIO_POLL:
+        elif interpreter.is_anyio_poll(callback):
             self._polls.append(handle)
         else:
-            if self.history_version:  # The tasks that were cancelled before this call run before its callback.
-                self._flush()
+            if self.history_version > 0:
+                # The tasks that were cancelled before this call run before its callback, as in asyncio.
+                self._flush_woken()
             self._ready.append(handle)
         return handle
 
-    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:
+    def call_soon_threadsafe(
+        self, callback: Callable[..., object], *args: object, context: Context | None = None
+    ) -> asyncio.Handle:
         return self.call_soon(callback, *args, context=context)
 
     def call_later(
-        self, delay: float, callback: Any, *args: Any, context: Context | None = None
+        self, delay: float, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.TimerHandle:
         return self.call_at(self.now + delay, callback, *args, context=context)
 
-    def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> asyncio.TimerHandle:
-        handle = asyncio.TimerHandle(when, callback, args, self, context)
+    def call_at(
+        self, when: float, callback: Callable[..., object], *args: object, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self.as_asyncio(), context)
         self.timer_added(handle, callback)
         return handle
 
@@ -369,22 +432,16 @@ class FlowLoop(_AbstractLoop):  # type: ignore[misc]
     def get_task_factory(self) -> None:
         return None
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
+    def run_in_executor(self, executor: Executor | None, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
         if not isinstance(executor, InlineExecutor):
             self.refuse("an async flow cannot use a thread or a process", IN_A_TASK)
-        future = Future(self)
+        future: Future[T] = Future(self)
         future.set_result(func(*args))
         return future
 
 
-def _refusal(activity: str) -> Any:
-    def method(self: FlowLoop, *args: Any, **options: Any) -> NoReturn:
-        self.refuse(f"an async flow cannot {activity}", IN_A_TASK)
-
-    return method
-
-
-for _activity, _prefixes in {
+# The methods of a loop that a flow cannot use, by the prefixes of their names. New versions of Python add methods.
+_REFUSED_METHODS: Final = {
     "use the network": (
         "sock_",
         "getaddrinfo",
@@ -397,19 +454,17 @@ for _activity, _prefixes in {
     "start a subprocess": ("subprocess_",),
     "wait for a file or a signal of the system": ("add_reader", "add_writer", "add_signal", "connect_"),
     "run or stop its event loop": ("run_forever", "run_until_complete", "stop", "set_task_factory"),
-}.items():
+}
+
+
+def _refusing_method(activity: str) -> Callable[..., NoReturn]:
+    def method(self: FlowLoop, *args: object, **options: object) -> NoReturn:
+        self.refuse(f"an async flow cannot {activity}", IN_A_TASK)
+
+    return method
+
+
+for _activity, _prefixes in _REFUSED_METHODS.items():
     for _name in dir(asyncio.AbstractEventLoop):
         if _name.startswith(_prefixes):
-            setattr(FlowLoop, _name, _refusal(_activity))
-
-
-def _is_asyncio(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") == "asyncio.tasks"
-
-
-def _is_in_as_completed(frame: FrameType | None) -> bool:
-    while frame is not None and _is_asyncio(frame):
-        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompletedIterator")):
-            return True
-        frame = frame.f_back
-    return False
+            setattr(FlowLoop, _name, _refusing_method(_activity))

@@ -30,12 +30,18 @@ class Sent(NamedTuple):
     published: dict[str, msgspec.Raw]
     replies: tuple[Reply, ...]
 
+    def size(self) -> int:
+        """Return the bytes that it adds to an activation."""
+        return sum(map(len, self.published.values())) + sum(len(reply.value) + len(reply.id) for reply in self.replies)
+
 
 class Outbox:
     """The outbox of one execution. Its limits do not depend on what is recorded, so a replay meets the same ones."""
 
     def __init__(self) -> None:
-        self._reactions: dict[int, _Reaction] = {}  # by position, in order
+        # What no activation has recorded yet, by position and in that order.
+        self._reactions: dict[int, _Reaction] = {}
+        # All the fields that this execution has published, to enforce the limit on their size.
         self._fields: dict[str, bytes] = {}
 
     def publish(self, position: int, fields: dict[str, bytes]) -> None:
@@ -49,7 +55,8 @@ class Outbox:
 
     def reply(self, position: int, reply: Reply) -> None:
         """Add a reply. Raises UsageError if it is too large."""
-        reaction, size = self._at(position), len(reply.value)
+        reaction = self._at(position)
+        size = len(reply.value)
         if reaction.reply_bytes + size > MAX_REPLY_BYTES:
             others = f", and the others since the last step {reaction.reply_bytes}" if reaction.reply_bytes else ""
             raise UsageError(f"the reply has {size} bytes{others}; the limit is {MAX_REPLY_BYTES}")
@@ -74,6 +81,7 @@ class Outbox:
         return latest
 
     def up_to(self, limit: int) -> Sent:
+        """Return what the flow has sent up to the position `limit`, and is not recorded yet."""
         reactions = [reaction for position, reaction in self._reactions.items() if position <= limit]
         published = {name: value for reaction in reactions for name, value in reaction.published.items()}
         return Sent(published, tuple(reply for reaction in reactions for reply in reaction.replies))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from functools import cache
 from traceback import walk_tb
-from types import CodeType, FrameType
+from types import AsyncGeneratorType, CodeType, FrameType
 from typing import Any, Final
 
 from graft.usercode.source_tracking import is_project_code
@@ -25,17 +25,17 @@ def calling_line(frame: FrameType | None, stop: CodeType) -> str:
     return innermost
 
 
-def suspended_line(coroutine: Any) -> str:
+def suspended_line(coroutine: object) -> str:
     """Return the innermost line of the project at which a coroutine waits, or ""."""
     line = ""
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
         if not _is_runtime(frame) and _is_project_file(frame.f_code.co_filename):
             line = _location(frame)
-        coroutine = coroutine.cr_await
+        coroutine = getattr(coroutine, "cr_await", None)
     return line
 
 
-def suspended_generator(generator: Any) -> str:
+def suspended_generator(generator: AsyncGeneratorType[Any, Any]) -> str:
     """Describe an async generator of the project that waits at a `yield`, or return ""."""
     frame = generator.ag_frame
     if frame is None or generator.ag_running or not _is_project_file(frame.f_code.co_filename):

@@ -8,21 +8,13 @@ starts without one, so it inherits that of its creator: cleanup may use `gather`
 from __future__ import annotations
 
 import sys
-from typing import Protocol
 
 from graft.async_flows.exceptions import position_of
 from graft.plan.calls import RAISED_BY_FLOW
 
 
-class Branch(Protocol):
-    """A task of the flow's loop. `unwinds` is what it has inherited."""
-
-    unwinds: int
-
-
-def unwinding_position(task: Branch | None) -> int:
-    """Return `Call.unwinds` for a call that the running code of `task` makes now."""
-    inherited = 0 if task is None else task.unwinds
+def unwinding_position(inherited: int) -> int:
+    """Return `Call.unwinds` for a call that the running code makes now, given what its task has inherited."""
     error = sys.exception()
     if error is None:
         return inherited

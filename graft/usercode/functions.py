@@ -62,7 +62,7 @@ class PythonFunction:
     config: Parameter | None = None
     state: Parameter | None = None
     is_task: bool = False  # decorated with `@task`
-    flow: Any = None  # the async flow whose function this is
+    flow: object = None  # the async flow whose function this is: see `graft.async_flows.flow_values.flow_of`
     _required: frozenset[str] = field(init=False)
     _converters: dict[str, Callable[[Any], Any]] = field(init=False)
     _restorers: dict[str, Callable[[Any, IsInstance], Any] | None] = field(init=False)
@@ -218,12 +218,6 @@ def inspect_function(target: str, function: Any) -> PythonFunction:
         is_task=is_task,
         flow=flow,
     )
-
-
-def parameters_of(function: Any) -> tuple[list[str], bool, str | None]:
-    """See `graft.flow_runtime.parameters`."""
-    inspected = inspect_function(function.__name__, function)
-    return list(inspected.params), inspected.accepts_any, inspected.context
 
 
 def _from_class(target: str, node: NodeClass, is_task: bool) -> PythonFunction:

@@ -24,7 +24,7 @@ import trio
 
 import graft
 from graft import approval, flow, signal, task
-from graft.async_flows import execution
+from graft.async_flows import step_loop
 from graft.engine.commands import AttemptSettled
 from graft.plan.calls import Activation, encode_activation
 from graft.worker.kinds import async_flows
@@ -910,8 +910,8 @@ async def endless():
 
 async def test_a_history_has_a_limit_and_a_warning(site, monkeypatch):
     warnings = []
-    monkeypatch.setattr(execution, "MAX_CALLS", 10)
-    monkeypatch.setattr(execution, "WARNING_CALLS", 3)
+    monkeypatch.setattr(step_loop, "MAX_CALLS", 10)
+    monkeypatch.setattr(step_loop, "WARNING_CALLS", 3)
     monkeypatch.setattr(async_flows.FlowHost, "warn", lambda _, text: warnings.append((len(probe.calls), text)))
     error = await site.fail(endless)
     assert "more than 10 calls" in error.title

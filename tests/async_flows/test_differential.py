@@ -221,7 +221,7 @@ async def test_a_program_has_the_outcome_of_plain_python(seed, ids, tmp_path, mo
     expected = await trio.to_thread.run_sync(on_trio, program)
     monkeypatch.setattr(async_flows, "MAX_CACHED", rng.choice([0, 1, 500]))
     monkeypatch.setattr("graft.engine.driver.activations.MAX_BATCH", rng.choice([2, 1000]))
-    monkeypatch.setattr("graft.async_flows.execution.MAX_BATCH", rng.choice([1, 1000]))
+    monkeypatch.setattr("graft.async_flows.reports.MAX_BATCH", rng.choice([1, 1000]))
     async with open_site(tmp_path, ids, monkeypatch, steady_clock) as site:
         probe.values["rng"] = rng
         probe.values["is_recorded"] = lambda path: site.statuses().get(path) in ("succeeded", "failed")

@@ -301,7 +301,7 @@ async def test_a_retry_is_accepted_if_no_cleanup_can_have_reversed_a_step(local,
 @pytest.fixture
 def unmarked(monkeypatch):
     """Record calls as cluster version 12 does, without saying which were made while unwinding."""
-    monkeypatch.setattr("graft.async_flows.execution.unwinding_position", lambda task: None)
+    monkeypatch.setattr("graft.async_flows.step_loop.unwinding_position", lambda task: None)
 
 
 async def test_any_later_call_of_an_earlier_release_may_be_cleanup(local, unmarked):

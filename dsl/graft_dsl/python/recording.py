@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
-import graft.flow_runtime as flow_runtime
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python.references import Misuse, Reference, is_internal
+from graft_dsl.python.runtime import get_runtime
 from graft_dsl.python.snapshots import snapshot
 
 MAX_STEPS: Final = 20_000
@@ -196,14 +196,14 @@ recording: ContextVar[Recording | None] = ContextVar("recording", default=None)
 
 def in_async_flow() -> bool:
     """Return whether the calling code runs in an async flow, where steps are awaited instead of declared."""
-    return flow_runtime.running.get() is not None and recording.get() is None
+    return recording.get() is None and get_runtime().is_async_flow_running()
 
 
 def current_recording(caller: str) -> Recording:
     """Return the active recording, or raise Misuse outside a flow."""
     active = recording.get()
-    if active is None and (running := flow_runtime.running.get()) is not None:
-        running.refuse(
+    if in_async_flow():
+        get_runtime().refuse(
             f"{caller} is for flows that are not async", "use plain Python, such as `try`, `raise` or a variable"
         )
     if active is None:

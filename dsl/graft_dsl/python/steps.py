@@ -1,7 +1,7 @@
 """The `@task` and `@flow` decorators, and the steps that calling them declares.
 
 Inside a `def` flow, calling a task declares a step and returns a `Planned`. Inside an async flow, it returns an
-awaitable (`graft_dsl.python.calls`). Elsewhere it calls the function.
+awaitable (`graft.async_flows.calls`). Elsewhere it calls the function.
 
 Type checkers cannot tell these apart, so they always see a `Planned`, and are told that it is a coroutine too. Its
 arguments are typed `Any`, because no annotation can express "an `int` or a reference to one", or add the step options
@@ -10,23 +10,17 @@ to a signature. `task.function` keeps the original signature.
 
 from __future__ import annotations
 
-import copy
 import functools
 import inspect
 import sys
 import typing
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
-from contextlib import suppress
-from contextvars import Context
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
-import graft.flow_runtime as flow_runtime
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
-from graft.plan.tags import has_tags
-from graft_dsl.python import calls
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import (
@@ -47,10 +41,9 @@ from graft_dsl.python.references import (
     Reference,
     async_or,
     field_or_method,
-    needs_cast,
     raised_errors,
-    stored_json,
 )
+from graft_dsl.python.runtime import Runtime, get_runtime
 from graft_dsl.python.scope_variables import observe, reads_own_item
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.suggest import closest, with_article
@@ -385,7 +378,7 @@ class Task(Generic[P, R]):
 
     def __call__(self, *args: Any, **kwargs: Any) -> Planned[R]:
         if in_async_flow():
-            return calls.call_task(self, args, kwargs)  # type: ignore[no-any-return]
+            return cast("Planned[R]", _runtime().call_task(self, args, kwargs))
         if recording.get() is None:
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
@@ -406,7 +399,7 @@ class Task(Generic[P, R]):
             A step whose result has the same order, or keys, as `items`.
         """
         if in_async_flow() and items is not _NO_ITEMS:
-            return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
+            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         keys = call.pop("keys")
         return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)
@@ -505,7 +498,7 @@ class FlowFunction:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if in_async_flow():
-            return calls.call_flow(self, self.function.__name__, args, kwargs)
+            return _runtime().call_flow(self, args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
@@ -513,41 +506,18 @@ class FlowFunction:
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
-            return calls.call_map(self, self.function.__name__, items, args, kwargs)  # type: ignore[no-any-return]
+            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
-
-    def restore_defaults(self, stored: dict[str, Any], decoder: Any) -> dict[str, Any]:
-        """Return the params of an async flow whose type only their default tells, given the stored form of all.
-
-        A plan has the JSON of a default, which no annotation such as `dict` could convert back.
-        """
-        restored = {}
-        for name, param in self.params.items():
-            if param.default is param.empty or param.default is None or name not in stored:
-                continue
-            if stored[name] == stored_json(param.default) and not isinstance(param.default, (int, float, str)):
-                restored[name] = copy.deepcopy(param.default)
-            elif param.annotation is param.empty and needs_cast(param.default) and not has_tags(stored[name]):
-                with suppress(ValueError):
-                    kind = dict if isinstance(param.default, dict) else type(param.default)
-                    restored[name] = flow_runtime.convert(kind, stored[name], decoder)
-        return restored
-
-    def restore_result(self, outputs: Any, decoder: Any) -> Any:
-        """Return what the flow's function returns, given the stored outputs of a run of it."""
-        if self.is_async:
-            return decoder.decode(outputs["result"])
-        return Context().run(flow_runtime.restore, self, outputs, decoder)  # it is traced outside the calling flow
 
     @functools.cached_property
     def validators(self) -> Any:
         """The targets of the steps that validate the params, as attributes."""
-        return flow_runtime.validators(self)
+        return _runtime().validators_of(self)
 
     def _repr_mimebundle_(self, **_: Any) -> Any:
         """Display the flow as its graph in a notebook."""
-        return flow_runtime.display(self)
+        return _runtime().display(self)
 
     def __str__(self) -> str:
         """Return the flow's name on the command line."""
@@ -619,7 +589,7 @@ class FlowFile:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if in_async_flow():
-            return calls.call_flow(self, self.path.name.partition(".")[0], args, kwargs)
+            return _runtime().call_flow(self, args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
@@ -627,7 +597,7 @@ class FlowFile:
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
-            return calls.call_map(self, self.path.stem, items, args, kwargs)  # type: ignore[no-any-return]
+            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
@@ -641,11 +611,15 @@ class FlowFile:
         )
 
 
+def _runtime() -> Runtime[Task[..., Any], FlowFunction, FlowFile]:
+    return cast("Runtime[Task[..., Any], FlowFunction, FlowFile]", get_runtime())
+
+
 def _run(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     positional = dict(zip(flow.params or (), args, strict=False))
     if len(args) > len(positional):
         raise TypeError(f"too many positional arguments: the flow takes {len(positional)}")
-    return flow_runtime.run(flow, dict(**positional, **kwargs))
+    return _runtime().run_flow(flow, dict(**positional, **kwargs))
 
 
 def result_shape(result: Any) -> Any:

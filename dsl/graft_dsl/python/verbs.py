@@ -6,24 +6,28 @@ keys in a flow file, with a trailing underscore for Python keywords: `as_="order
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
-import graft.flow_runtime as flow_runtime
-from graft_dsl.python import calls
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import Argument, call_site, current_recording, in_async_flow
 from graft_dsl.python.references import Reference
+from graft_dsl.python.runtime import get_runtime
 from graft_dsl.python.steps import Planned, PlannedScope
 
 _OMITTED: Any = object()
 
 
+def _async_step(verb: Callable[..., Planned[Any]], name: str, payload: Any, keys: dict[str, Any]) -> Planned[Any]:
+    """Return the awaitable for a step of an async flow. Type checkers see it as a `Planned`."""
+    return cast("Planned[Any]", get_runtime().call_builtin(verb, name, payload, keys))
+
+
 def _step(kind: str, verb: str, first: Any, second: Any, keys: dict[str, Any]) -> Planned[Any]:
     name, payload = (keys.pop("name", None), first) if second is _OMITTED else (first, second)
     if in_async_flow() and kind not in ("value", "fail"):
-        return calls.call_builtin(globals()[verb], name or verb.rstrip("_"), payload, keys)  # type: ignore[no-any-return]
+        return _async_step(globals()[verb], name or verb.rstrip("_"), payload, keys)
     return Planned(
         current_recording(f"`{verb}`").add(
             kind, payload, name, verb.rstrip("_"), kwargs=keys, shift=int(second is not _OMITTED)
@@ -136,7 +140,7 @@ def approval(name: Any, question: Any = _OMITTED, /, **keys: Any) -> Planned[Any
     """
     step_name, ask, position = (keys.pop("name", None), name, 0) if question is _OMITTED else (name, question, 1)
     if in_async_flow():
-        return calls.call_builtin(approval, step_name or "approval", ask, keys)  # type: ignore[no-any-return]
+        return _async_step(approval, step_name or "approval", ask, keys)
     options = {"ask": Argument(ask, call_site(), position)}
     return Planned(
         current_recording("`approval`").add("wait", "approval", step_name, "approval", kwargs=keys, keys=options)
@@ -152,7 +156,7 @@ def signal(name: str, /, **keys: Any) -> Planned[Any]:
     """
     step_name = keys.pop("name", name)
     if in_async_flow():
-        return calls.call_builtin(signal, step_name, name, keys)  # type: ignore[no-any-return]
+        return _async_step(signal, step_name, name, keys)
     options = {} if step_name == name else {"signal": Argument(name, call_site(), 0)}
     return Planned(current_recording("`signal`").add("wait", "signal", step_name, name, kwargs=keys, keys=options))
 
@@ -208,7 +212,7 @@ def secret(name: str, /, **source: str) -> Any:
         **source: Another source: `env="VARIABLE"` or `file="path"`.
     """
     if in_async_flow():
-        flow_runtime.running.get().secrets.setdefault(name, source)
+        get_runtime().declare_secret(name, source)
     else:
         current_recording("`secret`").secrets.setdefault(name, Argument(source or {"env": name}, call_site(), 0))
     return Reference(("var", f"secrets.{name}"))

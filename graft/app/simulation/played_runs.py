@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from graft.app.analysis.suggestions import closest
 from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
 from graft.async_flows.exceptions import StepFailed, from_record
+from graft.async_flows.flow_values import restore_flow_result
 from graft.async_flows.scopes import to_seconds
 from graft.engine import Applied
 from graft.engine.commands import AnswerWait
@@ -465,7 +466,7 @@ def restore_result(flow: NamedFlow, world: PlayedWorld, outputs: Mapping[str, An
     """Return what the flow's function has returned. For a DAG flow that is named by its file, that is its outputs."""
     try:
         if isinstance(flow, FlowFunction):
-            return flow.restore_result(outputs, Decoder(pickle=True))
+            return restore_flow_result(flow, outputs, Decoder(pickle=True))
         decoded = Decoder(pickle=True).decode(outputs)
     except CodecError as error:
         raise UsageError(f"the result cannot be restored: {error.message}") from None

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, store_exception
-from graft.async_flows.execution import Report
+from graft.async_flows.reports import Report
 from graft.errors import UsageError
 from graft.ids import StepKey
 from graft.plan import Node

@@ -17,10 +17,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from attrs import Factory, define
 
-import graft.flow_runtime as flow_runtime
 from graft.async_flows.divergence import Diverged
-from graft.async_flows.execution import Report
-from graft.async_flows.steps import describe_call
+from graft.async_flows.pending import describe_call
+from graft.async_flows.reports import Report
+from graft.async_flows.specs import StepSpec
+from graft.async_flows.templates import template_of
 from graft.expressions import ProgramCache
 from graft.plan import Node
 from graft.plan.calls import JournalPage, PageEntry
@@ -30,7 +31,7 @@ from graft.sim.in_process.nondeterminism import Read, Readings, imported_sources
 from graft.sim.in_process.program import Program
 from graft.values import CodecError, Encoder
 from graft.worker.assignment import Assignment
-from graft.worker.kinds.async_flows import FlowHost
+from graft.worker.python.flow_host import FlowHost
 
 MAX_SHOWN: Final = 160  # characters of a result or a call
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
@@ -86,7 +87,7 @@ class SimulatedHost(FlowHost):
 
     def __init__(self, attempt: InlineAttempt, program: Program, history: History) -> None:
         function = program.resolve(history.node, history.base)
-        super().__init__(attempt, function, function.flow, history.page)
+        super().__init__(attempt, function, history.page)
         self._program, self._history = program, history
 
     def bind_params(self) -> dict[str, Any]:
@@ -95,12 +96,12 @@ class SimulatedHost(FlowHost):
         params: dict[str, Any] = self.decoder(True).decode(msgspec.json.decode(self._history.params))
         return params
 
-    def template(self, spec: Any) -> bytes:
-        return flow_runtime.template(self._flow, spec, self.execution.secrets, self._history.base, self._program)
+    def template(self, spec: StepSpec) -> bytes:
+        return template_of(self._flow, spec, self.execution.loop.secrets, self._history.base, self._program)
 
 
 class _ReplayHost(SimulatedHost):
-    def template(self, spec: Any) -> bytes:
+    def template(self, spec: StepSpec) -> bytes:
         return b"{}"  # a replay records nothing
 
 

@@ -26,7 +26,7 @@ from functools import cache
 from types import FrameType, ModuleType
 from typing import Any, Final, NamedTuple, Protocol
 
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import current as current_flow
 from graft.sim.patches import Replacement, patched
 from graft.sim.rng import stream
 
@@ -111,7 +111,7 @@ def _substitute(source: str, fix: str, real: Any, simulate: Callable[..., Any]) 
     is_seeded = source.startswith("random.")  # for a task, which may also seed that generator itself
 
     def substitute(*args: Any, **kwargs: Any) -> Any:
-        readings, execution = getattr(_thread, "readings", None), flow_runtime.running.get()
+        readings, execution = getattr(_thread, "readings", None), current_flow.running.get()
         caller = _package_of(sys._getframe(1))
         if readings is None or execution is None or caller in ("graft", "logging"):
             if is_seeded or (sources := _sources_of(sys._getframe(1))) is None:

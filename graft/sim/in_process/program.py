@@ -33,7 +33,7 @@ _BUILT_IN_STEPS: Final = {"exec_": "exec"}  # those whose default name is not th
 
 
 class Program:
-    """The functions of a flow, by target. It is the `Recorder` of `graft.app.flows.templates`.
+    """The functions of a flow, by target. It is the `Recorder` of `graft.async_flows.templates`.
 
     A function that the compiler has seen is used as it is. So a test may define it anywhere, and patch what it calls.
 

@@ -30,7 +30,7 @@ from urllib.parse import unquote, urlsplit
 
 from attrs import define
 
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import current as current_flow
 from graft.usercode.source_tracking import is_project_code
 from graft.worker.cache import native_opens
 from graft.worker.cache.file_references import (
@@ -500,7 +500,7 @@ def _patch_sqlite(module: Any) -> None:
         connection = original(database, *args, **kwargs)
         # A callback needs the GIL while SQLite holds the connection's lock, so threads that share it could deadlock.
         is_single_threaded = args[3] if len(args) > 3 else kwargs.get("check_same_thread", True)
-        is_flow = flow_runtime.running.get() is not None  # whose guard needs the authorizer
+        is_flow = current_flow.running.get() is not None  # whose guard needs the authorizer
         if is_single_threaded and not is_flow and _observers() and isinstance(connection, module.Connection):
             connection.set_authorizer(functools.partial(authorize, [database]))
         return connection

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import current as current_flow
 from graft.usercode import Skip
 from graft.worker.attempt import RunningAttempt
 from graft.worker.debugging.terminal import POST_MORTEM, Terminal
@@ -48,7 +48,7 @@ def _set_trace(*, header: str | None = None, **options: Any) -> None:
         debugger = StepDebugger(step.attempt, step, header or "stopped in the debugger")
     else:
         location = f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
-        reason = "the step has no terminal" if flow_runtime.running.get(None) is None else IN_A_FLOW
+        reason = "the step has no terminal" if current_flow.running.get() is None else IN_A_FLOW
         step.log.note(f"ignored the breakpoint at {location}: {reason}")
         return
     debugger.set_trace(frame, **options)

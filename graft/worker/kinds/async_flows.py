@@ -7,57 +7,43 @@ other step. A run whose coroutine has been evicted has no thread.
 
 from __future__ import annotations
 
-import ctypes
 import os
-import secrets
-import sys
-import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from contextvars import Context
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgspec
 import trio
 
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import interpreter
 from graft.async_flows.conversions import CoroutineOutdated
 from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
-from graft.async_flows.execution import Execution, Report
-from graft.errors import StorageError, UsageError
-from graft.plan.actions import PythonAction
+from graft.async_flows.reports import Report
+from graft.errors import StorageError
+from graft.plan import ErrorRecord
 from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encode_activation, is_function
-from graft.plan.spilled import INLINE_BYTES, spill_fields
-from graft.storage.blobs.payloads import DiscardedPayloads
-from graft.usercode.by_value.run_copies import unload_count
-from graft.usercode.functions import ArgumentProblem, PythonFunction
-from graft.values import CodecError, Decoder, Encoder
-from graft.values.encoding import Substitute
-from graft.values.run_time_classes import RunTimeClasses
+from graft.usercode.functions import PythonFunction
+from graft.values import CodecError
 from graft.worker.assignment import Outcome
-from graft.worker.attempt import NO_LOG
 from graft.worker.failures import YIELD_VARIABLE, AttemptLost, StepFailure, describe_stuck_flow
 from graft.worker.files.artifacts import storage_failure
 from graft.worker.hosts import flow_table
 from graft.worker.logs.tracebacks import is_runtime_frame, log_traceback
-from graft.worker.python import import_context
 from graft.worker.python.closures import closure_function
-from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
-from graft.worker.python.flow_thread import FlowThread, ThreadCall
+from graft.worker.python.flow_host import REPLACED, FlowHost
+from graft.worker.python.flow_thread import ThreadCall
 from graft.worker.python.library_hooks import hook_libraries
-from graft.worker.python.typed_values import encode_argument, encode_exact, make_decoder
+from graft.worker.python.typed_values import encode_exact
 from graft.worker.results import StoredValue, encode_result
-from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
-    from graft.worker.logs.store import StepLog
     from graft.worker.resources import WorkerResources
 
 MAX_CACHED: Final = 500  # coroutines in a worker
@@ -66,10 +52,10 @@ PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of it
 MAX_RUNNING: Final = 64  # coroutines that run at the same time
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
 CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
-REPLACED: Final = "the flow's coroutine was replaced"
 TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
 _TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
 
+T = TypeVar("T")
 
 Loader = Callable[[], PythonFunction]
 """Imports the function of the attempt's flow."""
@@ -79,164 +65,14 @@ class Stuck(BaseException):
     """Raised in a function that does not yield."""
 
 
-class FlowHost:
-    """A coroutine, and its `Services`, which act for the attempt that is running it."""
+class CoroutineKey(NamedTuple):
+    """The flow that a coroutine belongs to: a scope of a run."""
 
-    def __init__(self, attempt: RunningAttempt, function: PythonFunction, flow: Any, page: JournalPage) -> None:
-        self.attempt: RunningAttempt | None = attempt
-        self._lock = threading.Lock()  # held while the coroutine runs
-        self.thread = FlowThread()
-        self.thread_id = 0
-        self.used_at = time.monotonic()
-        self.unloads = unload_count()  # after another, the coroutine's classes are not those that are decoded
-        self.kept_until = 0.0  # Trio time
-        self.users = 0  # attempts
-        self._function, self._flow = function, flow
-        self.step = PythonStep(self, attempt.resources.supervisor)  # in the context of each of its tasks
-        self.step.is_called = True
-        self._secret_params: dict[str, str] = {}  # names by value
-        self._warned: set[str] = set()
-        self._decoders: dict[bool, Decoder] = {}
-        self._classes = RunTimeClasses()
-        context = Context()
-        context.run(current.set, self.step)
-        context.run(import_context.enter, attempt.assignment.base)
-        self.execution = Execution(flow.function, page, self, context)
-
-    @property
-    def log(self) -> StepLog:
-        return NO_LOG if self.step.is_muted or self.attempt is None else self.attempt.log
-
-    @property
-    def _attempt(self) -> RunningAttempt:
-        assert self.attempt is not None, "the coroutine runs outside an activation"
-        return self.attempt
-
-    def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
-        with self._acting_for(attempt):
-            return self.execution.activate(page, self)
-
-    def find_closure(self, attempt: RunningAttempt, page: JournalPage) -> Any:
-        with self._acting_for(attempt):
-            return self.execution.find_closure(page, self, attempt.assignment.key[2])
-
-    @contextmanager
-    def _acting_for(self, attempt: RunningAttempt) -> Iterator[None]:
-        with self._lock:
-            if self.execution.is_draining:  # it was discarded while this call was queued
-                raise AttemptLost("lost_member", REPLACED)
-            self.attempt, self.thread_id = attempt, threading.get_ident()
-            self._decoders.clear()
-            try:
-                yield
-            except Diverged:
-                self._check_classes()
-                raise
-            else:
-                self._check_classes()
-            finally:
-                self.attempt = None
-                self._decoders.clear()
-
-    def _check_classes(self) -> None:
-        """Raise CoroutineOutdated if the coroutine may have missed a class (`graft.values.run_time_classes`)."""
-        if self._classes.is_outdated():
-            raise CoroutineOutdated
-
-    def close(self) -> None:
-        with self._lock:
-            self.execution.close()
-            if not self.execution.tasks:
-                del self.step  # a cycle
-
-    def try_close(self) -> bool:
-        """Close it if that neither blocks nor runs user code."""
-        if not self._lock.acquire(blocking=False):
-            return False
-        if is_finished := not self.execution.tasks:
-            self.execution.release()
-            del self.step
-            self.thread.stop()
-        self._lock.release()
-        return is_finished
-
-    # Services
-
-    def new_seed(self) -> int:
-        return secrets.randbits(62) or 1
-
-    def bind_params(self) -> dict[str, Any]:
-        attempt = self._attempt
-        action = attempt.assignment.node.action
-        assert isinstance(action, PythonAction)
-        params = attempt.evaluate(action.with_)
-        hidden = attempt.assignment.hidden
-        self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
-        try:
-            bound = self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=self.decoder(False))
-        except ArgumentProblem as problem:
-            first, *others = map(str, problem.args)
-            raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-        restored: dict[str, Any] = self._flow.restore_defaults(params, self.decoder(False))
-        return {name: self.decoder(False).stabilize(value) for name, value in (bound | restored).items()}
-
-    def secret_param(self, value: Any) -> str | None:
-        return self._secret_params.get(value) if type(value) is str else None
-
-    def has_secret(self, data: bytes) -> bool:
-        return self._attempt.redact_result(data) != data
-
-    def encode(self, value: Any, allows_pickle: bool, substitute: Substitute | None = None) -> Any:
-        version = self.execution.history_version
-        return encode_argument(self._attempt, value, version, self._classes, substitute, pickle=allows_pickle)
-
-    def encode_and_discard(self, value: Any, substitute: Substitute) -> None:
-        store = None if self._attempt.payloads is None else DiscardedPayloads()
-        encoder = Encoder(store, pickle=self.execution.allows_pickle)
-        encoder.history_version = self.execution.history_version
-        encoder.substitute = substitute
-        encoder.exact(value)
-
-    def pack(self, table: dict[str, Any]) -> bytes:
-        attempt = self._attempt
-        try:
-            data = self._without_secrets(encode_result(StoredValue(table), None, attempt.assignment.max_result_bytes))
-        except StepFailure as failure:
-            raise UsageError(failure.title.replace("the result", "the table of arguments")) from None
-        if len(data) <= INLINE_BYTES or attempt.payloads is None:
-            return data
-        return msgspec.json.encode(spill_fields(table, INLINE_BYTES, attempt.payloads.write))
-
-    def _without_secrets(self, data: bytes) -> bytes:
-        if self._attempt.redact_result(data) != data:
-            hint = "pass a secret param to a task as an argument of its own, or use `graft.secret()`"
-            raise UsageError("the step contains a secret, which would be stored in the history", hint=hint)
-        return data
-
-    def load(self, stored: Any) -> Any:
-        payloads = self._attempt.payloads
-        return stored if payloads is None else InputLoader(payloads.read).load(stored)
-
-    def decoder(self, allows_pickle: bool) -> Decoder:
-        if allows_pickle not in self._decoders:
-            self._decoders[allows_pickle] = make_decoder(self._attempt, pickle=allows_pickle)
-            self._decoders[allows_pickle].history_version = self.execution.history_version
-            self._decoders[allows_pickle].run_time_classes = self._classes
-        return self._decoders[allows_pickle]
-
-    def template(self, spec: Any) -> bytes:
-        if (warning := spec.warning()) and warning not in self._warned:
-            self._warned.add(warning)
-            self.warn(warning)
-        base = self._attempt.assignment.base
-        return self._without_secrets(flow_runtime.template(self._flow, spec, self.execution.secrets, base))
-
-    def set_replaying(self, is_replaying: bool) -> None:
-        self.step.is_muted = is_replaying
-
-    def warn(self, text: str) -> None:
-        if not self.step.is_muted and self.attempt is not None:
-            self.attempt.warn(text)
+    run_id: str
+    run: int
+    scope: int
+    # The replay check of an upgrade has a coroutine of its own.
+    is_trial: bool
 
 
 class FlowHosts(trio.abc.AsyncResource):
@@ -244,17 +80,21 @@ class FlowHosts(trio.abc.AsyncResource):
 
     def __init__(self, resources: WorkerResources) -> None:
         self._background = resources.background
-        self._hosts: dict[tuple[object, ...], FlowHost] = {}  # least recently used first
+        # The cached coroutines, the least recently used one first.
+        self._hosts: dict[CoroutineKey, FlowHost] = {}
         self.running = trio.CapacityLimiter(MAX_RUNNING)
 
     @contextmanager
     def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
         """Yield the coroutine of an attempt's flow, or a new one. Raises StepFailure if that cannot be loaded."""
         key = _key_of(attempt)
-        host = self._hosts.get(key)
-        if host is not None and not (host.execution.can_continue(page) and host.unloads == unload_count()):
-            self.discard(attempt, host)
-        host = self._hosts[key] = self._hosts.pop(key) if key in self._hosts else _new_host(attempt, page, load)
+        host = self._hosts.pop(key, None)
+        if host is not None and not host.can_continue(page):
+            self._unwind(host)
+            host = None
+        if host is None:
+            host = _new_host(attempt, page, load)
+        self._hosts[key] = host
         host.users += 1
         host.used_at = time.monotonic()
         try:
@@ -267,7 +107,7 @@ class FlowHosts(trio.abc.AsyncResource):
         """Evict the unused coroutines that exceed `limit` or have been idle for too long, oldest first."""
         now = trio.current_time()
         oldest_use = time.monotonic() - MAX_IDLE_SECONDS
-        evicted: list[tuple[object, ...]] = []
+        evicted: list[CoroutineKey] = []
         for key, host in self._hosts.items():
             if len(self._hosts) - len(evicted) <= limit and host.used_at > oldest_use:
                 break
@@ -277,7 +117,9 @@ class FlowHosts(trio.abc.AsyncResource):
             self._unwind(self._hosts.pop(key))
 
     def discard(self, attempt: RunningAttempt, host: FlowHost) -> None:
-        if self._hosts.get(key := _key_of(attempt)) is host:
+        """Evict a coroutine that has ended or cannot continue, unless another attempt has already replaced it."""
+        key = _key_of(attempt)
+        if self._hosts.get(key) is host:
             self._unwind(self._hosts.pop(key))
 
     def _unwind(self, host: FlowHost) -> None:
@@ -296,7 +138,8 @@ class FlowHosts(trio.abc.AsyncResource):
             host.thread.stop()
 
     async def aclose(self) -> None:
-        hosts, self._hosts = list(self._hosts.values()), {}
+        hosts = list(self._hosts.values())
+        self._hosts.clear()
         with trio.move_on_after(CLOSE_SECONDS):
             async with trio.open_nursery() as nursery:
                 for host in hosts:
@@ -311,10 +154,10 @@ def yield_seconds() -> float:
         return YIELD_SECONDS
 
 
-def _key_of(attempt: RunningAttempt) -> tuple[object, ...]:
-    """Identify the coroutine of an attempt. A check of an upgrade has one of its own."""
+def _key_of(attempt: RunningAttempt) -> CoroutineKey:
     assignment = attempt.assignment
-    return assignment.run_id, *assignment.key[:2], assignment.is_check
+    run, scope, _ = assignment.key
+    return CoroutineKey(assignment.run_id, run, scope, assignment.is_check)
 
 
 def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowHost:
@@ -322,7 +165,7 @@ def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowH
     if function.flow is None:
         raise StepFailure("python.TypeError", f"`{function.target}` is not an `async def` with `@flow`")
     hook_libraries()
-    return FlowHost(attempt, function, function.flow, page)
+    return FlowHost(attempt, function, page)
 
 
 def _hosts_and_page(attempt: RunningAttempt) -> tuple[FlowHosts, JournalPage]:
@@ -337,7 +180,7 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
     hosts, page = _hosts_and_page(attempt)
     with hosts.using(attempt, page, load) as host:
         try:
-            report: Report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
+            report = await _advance(attempt, host, hosts, partial(host.activate, attempt, page))
         except CoroutineOutdated:
             return _first_page(host, page)
         if report.status == "suspended":
@@ -347,11 +190,12 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
 
 
 async def run_inline_step(
-    attempt: RunningAttempt, load: Loader, run: Callable[[PythonFunction], Awaitable[Any]]
-) -> Any:
+    attempt: RunningAttempt, load: Loader, run: Callable[[PythonFunction], Awaitable[T]]
+) -> T | Outcome:
     """Pass the closure of an inline step to `run`. A worker that lacks it first replays the flow up to the step."""
     hosts, page = _hosts_and_page(attempt)
-    with hosts.using(attempt, page, load) as host:  # an eviction would run the `finally` blocks around the closure
+    # The coroutine stays in use, because evicting it would run the `finally` blocks around the closure.
+    with hosts.using(attempt, page, load) as host:
         try:
             found = await _advance(attempt, host, hosts, partial(host.find_closure, attempt, page))
         except CoroutineOutdated:
@@ -371,11 +215,13 @@ def _first_page(host: FlowHost, page: JournalPage) -> Outcome:
 
 def _suspended(host: FlowHost, activation: Activation) -> Outcome:
     # A coroutine that waits for a page is kept beyond the limit, or replays could evict each other forever.
-    host.kept_until = trio.current_time() + PAGE_SECONDS * activation.needs_page
+    host.kept_until = trio.current_time()
+    if activation.needs_page:
+        host.kept_until += PAGE_SECONDS
     return Outcome("suspended", adds=encode_activation(activation))
 
 
-async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
+async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], T]) -> T:
     """Call a method that runs the coroutine, which is discarded if it cannot continue. Raises StepFailure."""
     try:
         return await _in_thread(attempt, host, hosts, work)
@@ -393,11 +239,11 @@ async def _advance(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, wo
         raise
 
 
-async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], Any]) -> Any:
+async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, work: Callable[[], T]) -> T:
     """Run the coroutine, and stop it if it does not yield."""
     limit = yield_seconds()
 
-    def run() -> Any:
+    def run() -> T:
         # If the function holds the GIL, the loop below cannot run, and the member enforces the limit instead.
         with flow_table.running(attempt.assignment.key, attempt.assignment.token, limit):
             return work()
@@ -415,7 +261,7 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
             polled_at = time.monotonic()
             with trio.move_on_after(limit / 10):
                 await call.done.wait()
-            since = host.execution.busy_since
+            since = host.execution.loop.busy_since
             now = time.monotonic()
             is_overdue = since is not None and now - since > limit and not host.step.is_debugged
             # If this loop was frozen too, a task may have held the GIL, so the function gets a chance to finish.
@@ -427,50 +273,66 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
 
 
 def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:
-    frame = sys._current_frames().get(host.thread_id)
-    stack = "" if frame is None else format_stack(list(traceback.walk_stack(frame))[::-1], attempt.assignment.base)
-    host.execution.abort(Stuck())
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(host.thread_id), ctypes.py_object(Stuck))
+    """Stop a function that does not yield, and return the failure that shows where it was."""
+    frame = interpreter.frame_of_thread(host.thread_id)
+    stack = ""
+    if frame is not None:
+        stack = format_stack(list(traceback.walk_stack(frame))[::-1], attempt.assignment.base)
+    # The first ends the loop even if the flow's code catches the second.
+    host.execution.loop.fatal_error = Stuck()
+    interpreter.raise_in_thread(host.thread_id, Stuck)
     title, detail = describe_stuck_flow(limit, stack)
     detail += "; steps start only once every branch waits, so do not poll them with `asyncio.sleep(0)`"
     return StepFailure("replay", title, detail)
 
 
 async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report) -> Outcome:
-    activation, error = encode_activation(report.activation), report.error
+    """Return the outcome of the activation in which a function has ended."""
+    activation = encode_activation(report.activation)
     if report.status == "cancelled":
         return Outcome("cancelled", adds=activation)
+    error = report.error
     if error is None:
         try:
-            value = (
-                StoredValue(report.value)
-                if report.activation.restarts
-                else await encode_exact(attempt, report.value, pickle=host.execution.allows_pickle)
-            )
-            data = encode_result(value, None, attempt.assignment.max_result_bytes)
-            redacted = attempt.redact_result(data)
-            if redacted != data and (report.activation.restarts or attempt.assignment.key[1]):
-                raise StepFailure("output_schema", "the result contains a secret, which cannot be stored")
-            return Outcome("succeeded", redacted, adds=activation)
+            return Outcome("succeeded", await _encode_result(attempt, host, report), adds=activation)
+        except AttemptLost:
+            raise
         except StepFailure as failure:
-            if isinstance(failure, AttemptLost):
-                raise
             return Outcome("failed", error=attempt.record(failure), adds=activation)
+    stored = None
     if not isinstance(error, FlowError):
         for raised in chain_of(error):
             _end_at_user_code(raised.__traceback__)
         log_traceback(attempt.log, error, attempt.redactor, attempt.assignment.workspace.bundle)
-    stored = None if isinstance(error, FlowError) else store_exception(error, attempt.redact_result, attempt.warn)
+        stored = store_exception(error, attempt.redact_result, attempt.warn)
     return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=activation)
+
+
+async def _encode_result(attempt: RunningAttempt, host: FlowHost, report: Report) -> bytes:
+    """Return the JSON of what a function has returned, or of the params for its restart. Raises StepFailure."""
+    restarts = report.activation.restarts
+    if restarts:
+        value = StoredValue(report.value)
+    else:
+        value = await encode_exact(attempt, report.value, pickle=host.execution.loop.allows_pickle)
+    data = encode_result(value, None, attempt.assignment.max_result_bytes)
+    redacted = attempt.redact_result(data)
+    # The output of a run may be redacted, but a flow would continue with a wrong value.
+    _, scope, _ = attempt.assignment.key
+    if redacted != data and (restarts or scope != 0):
+        raise StepFailure("output_schema", "the result contains a secret, which cannot be stored")
+    return redacted
 
 
 def _end_at_user_code(entry: TracebackType | None) -> None:
     """Cut off the frames in which Graft raised a step's exception."""
-    last = None
+    last_of_user = None
     while entry is not None:
-        last, entry = last if is_runtime_frame(entry.tb_frame) else entry, entry.tb_next
-    if last is not None:
-        last.tb_next = None
+        if not is_runtime_frame(entry.tb_frame):
+            last_of_user = entry
+        entry = entry.tb_next
+    if last_of_user is not None:
+        last_of_user.tb_next = None
 
 
 def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
@@ -484,10 +346,15 @@ def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
     if isinstance(raised, FlowError):
         return StepFailure("flow", raised.message, "\n".join(filter(None, (frames, raised.hint))))
     if isinstance(raised, StepFailed):
-        failure.type, failure.title = raised.type, raised.title
+        failure.type = raised.type
+        failure.title = raised.title
     elif isinstance(raised, RuntimeError) and any(text in str(raised) for text in _TRIO_ERRORS):
         failure.detail = f"{frames}\n{TRIO_HINT}"
-    steps = {id(origin): origin.error for cause in chain_of(error) if (origin := origin_of(cause)) and origin.error}
+    steps: dict[int, ErrorRecord] = {}
+    for cause in chain_of(error):
+        origin = origin_of(cause)
+        if origin is not None and origin.error is not None:
+            steps[id(origin)] = origin.error
     if steps:
         failure.cause = tuple(steps.values())[:MAX_CAUSES]
     return failure

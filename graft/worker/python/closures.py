@@ -9,12 +9,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-import graft.flow_runtime as flow_runtime
+from graft.async_flows import current as current_flow
 from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.worker.python.current_step import current
 
-_OWN_VARIABLES: Final = (flow_runtime.running, current)
+_OWN_VARIABLES: Final = (current_flow.running, current)
 
 
 def closure_function(target: str, function: Callable[..., Any], context: contextvars.Context) -> PythonFunction:

@@ -15,11 +15,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import outcome
 import trio
 
+T = TypeVar("T")
 Deliver = Callable[["outcome.Outcome[Any]"], None]
 
 
@@ -63,20 +64,20 @@ class FlowThread:
         return True
 
 
-class ThreadCall:
+class ThreadCall(Generic[T]):
     """A call that Trio has queued on a thread. `done` is set once it has a result. Raises RuntimeError."""
 
-    def __init__(self, thread: FlowThread, function: Callable[[], Any]) -> None:
+    def __init__(self, thread: FlowThread, function: Callable[[], T]) -> None:
         self.done = trio.Event()
         self._token = trio.lowlevel.current_trio_token()
-        self._outcomes: list[outcome.Outcome[Any]] = []
+        self._outcomes: list[outcome.Outcome[T]] = []
         thread.call_soon(function, self._deliver)
 
-    def _deliver(self, result: outcome.Outcome[Any]) -> None:
+    def _deliver(self, result: outcome.Outcome[T]) -> None:
         self._outcomes.append(result)
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(self.done.set)
 
-    def result(self) -> Any:
+    def result(self) -> T:
         """Return the function's result, or raise its exception."""
         return self._outcomes.pop().unwrap()

@@ -15,13 +15,19 @@ from types import CodeType, FunctionType
 from typing import Any, Final, TypeVar, cast, overload
 from uuid import UUID
 
+from graft.async_flows.calls import create_step
+from graft.async_flows.current import running_loop
+from graft.async_flows.specs import Closure, StepSpec
 from graft.errors import UsageError
-from graft_dsl.python import calls
+from graft.import_aliases import keep_released_names
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import task
 
 R = TypeVar("R")
 _IMMUTABLE: Final = (str, bytes, int, float, Decimal, date, timedelta, Enum, UUID, PurePath)
+
+# A closure runs where its coroutine is, and has no code that a cache could identify.
+_REFUSED_OPTIONS: Final = ("cache", "event_loop", "executor", "executor_options", "isolation")
 
 
 @task
@@ -34,7 +40,7 @@ def inline(key: Any = None) -> Any:
 def step(name: str, function: Callable[..., Awaitable[R]], /, *, key: Any = None, **options: Any) -> Awaitable[R]: ...
 @overload
 def step(name: str, function: Callable[..., R], /, *, key: Any = None, **options: Any) -> Awaitable[R]: ...
-def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **options: Any) -> Any:
+def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **options: Any) -> Awaitable[Any]:
     """Run a closure as a step of an async flow, and record its result. Prefer a task where you can define one.
 
     The closure runs in the process that has the flow's function, on a real asyncio loop or, if it is not async, in a
@@ -56,27 +62,34 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
     if not callable(cast("object", function)):
         getattr(function, "close", lambda: None)()
         raise TypeError("`graft.step` takes a function: write `lambda: f(x)`, not `f(x)`")
-    spec = calls.StepSpec(name, inline, options, closure=(function, copy_context()))
+    spec = StepSpec(name, inline, options, closure=Closure(function, copy_context()))
     if key is None:
         spec.captured = _captured_values(function)
     else:
         spec.add_arguments({"key": key})
-    return calls.call_inline(spec)
+    for option in _REFUSED_OPTIONS:
+        if option in options:
+            running_loop().refuse(f"an inline step cannot have `{option}`", "move the function into a `@task`")
+    return create_step(spec)
 
 
-def _captured_values(function: Any) -> dict[str, Any]:
+def _captured_values(function: object) -> dict[str, Any]:
     """Return the immutable inputs of a closure by name. They tell steps apart that have no `key`."""
     values: dict[str, Any] = {}
     if isinstance(function, partial):
-        values = _captured_values(function.func) | {str(n): part for n, part in enumerate(function.args)}
+        values = _captured_values(function.func)
+        values |= {str(index): argument for index, argument in enumerate(function.args)}
         values |= function.keywords
     elif isinstance(function, FunctionType):
         code = function.__code__
         names = reversed(code.co_varnames[: code.co_argcount])
-        values = dict(zip(names, reversed(function.__defaults__ or ()), strict=False)) | (function.__kwdefaults__ or {})
+        values = dict(zip(names, reversed(function.__defaults__ or ()), strict=False))
+        values |= function.__kwdefaults__ or {}
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            with suppress(ValueError):  # it is unbound
-                values |= {} if name in _assigned(code) else {name: cell.cell_contents}
+            if name not in _assigned(code):
+                # Reading a variable that is not bound yet raises.
+                with suppress(ValueError):
+                    values[name] = cell.cell_contents
     return {name: value for name, value in values.items() if _is_immutable(value)}
 
 
@@ -86,7 +99,10 @@ def _assigned(code: CodeType) -> frozenset[str]:
     return frozenset(item.argval for item in dis.get_instructions(code) if item.opname == "STORE_DEREF")
 
 
-def _is_immutable(value: Any) -> bool:
+def _is_immutable(value: object) -> bool:
     if isinstance(value, (tuple, frozenset)):
         return all(map(_is_immutable, value))
     return value is None or isinstance(value, _IMMUTABLE)
+
+
+keep_released_names(__name__)

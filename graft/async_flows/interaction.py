@@ -3,23 +3,43 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
-import graft.flow_runtime as flow_runtime
+import msgspec
+from attrs import frozen
+
+from graft.async_flows.calls import call_builtin
+from graft.async_flows.current import running_loop
+from graft.async_flows.step_loop import StepLoop
+from graft.async_flows.steps import check_awaited
 from graft.errors import UsageError
-from graft.plan.calls import REQUEST_NAME, REQUEST_PREFIX, invalid_request_name
-from graft_dsl.python import calls
+from graft.import_aliases import keep_released_names
+from graft.plan.calls import REQUEST_NAME, REQUEST_PREFIX, Reply, invalid_request_name
+from graft.values.json_data import encode_json
 from graft_dsl.python.recording import in_async_flow
+from graft_dsl.python.steps import Planned
 from graft_dsl.python.verbs import signal
 
 T = TypeVar("T")
 
 
-def _execution(caller: str) -> Any:
+def _calling_loop(caller: str) -> StepLoop:
     if not in_async_flow():
         hint = "call it in an `async def` that has `@flow`; a task can use `ctx.emit`"
         raise UsageError(f"`{caller}` was called outside an async flow", hint=hint)
-    return flow_runtime.running.get()
+    return running_loop()
+
+
+def _encode_for_callers(loop: StepLoop, value: object, subject: str) -> bytes:
+    """Return the JSON of a value that callers will see. Raises UsageError."""
+    check_awaited(value)
+    with loop.serving():
+        data = encode_json(value, subject)
+        has_secret = loop.is_live and loop.services.has_secret(data)
+    if has_secret:
+        # The flow must not catch this, since a replay may have other secrets.
+        loop.refuse(f"{subject} contains a secret", "callers would see it: send something else")
+    return data
 
 
 def publish(**fields: Any) -> None:
@@ -34,7 +54,23 @@ def publish(**fields: Any) -> None:
 
         graft.publish(stage="paid", cents=799)
     """
-    _execution("graft.publish").publish(fields)
+    loop = _calling_loop("graft.publish")
+    if loop.is_draining:
+        return
+    encoded = {name: _encode_for_callers(loop, value, f"the field `{name}`") for name, value in fields.items()}
+    _encode_for_callers(loop, list(fields), "the name of a field")
+    loop.outbox.publish(loop.position, encoded)
+
+
+@frozen
+class ReceivedRequest:
+    """The result of the step that waits for a request."""
+
+    # The id of the answer that carries the request.
+    answer_id: str
+    data: Any
+    # Why the data does not match the declared type, if it does not.
+    problem: str = ""
 
 
 class Request(Generic[T]):
@@ -46,8 +82,10 @@ class Request(Generic[T]):
     """
 
     def __init__(self, answer_id: str, data: T) -> None:
-        self.id, self.data = answer_id.removeprefix(REQUEST_PREFIX), data
-        self._answer_id, self._is_answered = answer_id, False
+        self.id = answer_id.removeprefix(REQUEST_PREFIX)
+        self.data = data
+        self._answer_id = answer_id
+        self._is_answered = False
 
     def __repr__(self) -> str:
         return f"<graft.Request {self.id}>"
@@ -60,14 +98,17 @@ class Request(Generic[T]):
         """Have the caller raise `RequestRejected` with this reason."""
         self._answer("rejected", str(reason))
 
-    def _answer(self, status: str, value: Any) -> None:
+    def _answer(self, status: Literal["replied", "rejected", "invalid"], value: object) -> None:
         if self._is_answered:
             raise UsageError(f"the request {self.id} was already answered", hint="call `reply` or `reject` once")
-        _execution("request.reply").reply(self._answer_id, status, value)
+        loop = _calling_loop("request.reply")
+        if not loop.is_draining:
+            data = _encode_for_callers(loop, value, "the reply")
+            loop.outbox.reply(loop.position, Reply(self._answer_id, status, msgspec.Raw(data)))
         self._is_answered = True
 
 
-def receive(name: str, /, **keys: Any) -> Any:
+def receive(name: str, /, **keys: Any) -> Planned[Any]:
     """Declare the wait for a request. Its template gets a signal name that no flow can spell."""
     return signal(name, **keys)
 
@@ -76,15 +117,16 @@ class _Requests(AsyncIterator[Request[Any]]):
     """An iterator that, unlike an async generator, can be cancelled and used again, or shared by branches."""
 
     def __init__(self, name: str, kind: Any) -> None:
-        self._name, self._options = name, {} if kind is Any else {"returns": kind}
+        self._name = name
+        self._options = {} if kind is Any else {"returns": kind}
 
     async def __anext__(self) -> Request[Any]:
         while True:
-            answer_id, data, problem = await calls.call_builtin(receive, self._name, self._name, self._options)
-            request = Request(answer_id, data)
-            if not problem:
+            received: ReceivedRequest = await call_builtin(receive, self._name, self._name, self._options)
+            request = Request(received.answer_id, received.data)
+            if not received.problem:
                 return request
-            request._answer("invalid", f"invalid data for request {self._name}: {problem}")
+            request._answer("invalid", f"invalid data for request {self._name}: {received.problem}")
 
 
 @overload
@@ -106,9 +148,12 @@ def requests(name: str, kind: Any = Any) -> AsyncIterator[Request[Any]]:
             items.append(request.data)
             await request.reply(len(items))
     """
-    _execution("graft.requests")
+    _calling_loop("graft.requests")
     if not (isinstance(name, str) and REQUEST_NAME.fullmatch(name)):
         raise invalid_request_name(name)
     if isinstance(kind, (str, dict, list)):
         raise TypeError("`graft.requests` takes a Python type, such as `int` or a dataclass")
     return _Requests(name, kind)
+
+
+keep_released_names(__name__)

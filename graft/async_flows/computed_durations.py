@@ -15,9 +15,9 @@ from typing import Any, Final
 from attrs import evolve
 
 from graft.async_flows.scopes import to_seconds
+from graft.async_flows.specs import BuiltIn, StepSpec
 from graft.plan import Node
 from graft.plan.quantities import MAX_DURATION_MS
-from graft_dsl.python.calls import StepSpec
 from graft_dsl.python.verbs import sleep
 
 _SHORTEST_MS: Final[dict[str, Any]] = {
@@ -32,12 +32,13 @@ _SHORTEST_MS: Final[dict[str, Any]] = {
 
 def with_valid_durations(spec: StepSpec) -> StepSpec:
     """Return a step whose durations are all in the range that the compiler accepts."""
-    payload = _clamp(spec.payload, 0) if spec.target is sleep else spec.payload
+    target = spec.target
+    if isinstance(target, BuiltIn) and target.verb is sleep:
+        target = target._replace(payload=_clamp(target.payload, 0))
     undo = spec.undo
     if undo is not None:
-        function, options, has_arguments = undo
-        undo = (function, _clamp(options, _SHORTEST_MS), has_arguments)
-    return evolve(spec, options=_clamp(spec.options, _SHORTEST_MS), payload=payload, undo=undo)
+        undo = undo._replace(options=_clamp(undo.options, _SHORTEST_MS))
+    return evolve(spec, target=target, options=_clamp(spec.options, _SHORTEST_MS), undo=undo)
 
 
 def with_expired_timeouts(node: Node, spec: StepSpec) -> Node:

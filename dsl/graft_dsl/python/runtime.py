@@ -1,0 +1,72 @@
+"""The one interface through which the language reaches the rest of Graft.
+
+The language only declares steps. Running a flow, and making a step of an async flow, need packages that it must not
+import. `graft.flow_runtime.GraftRuntime` implements those operations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import cache
+from importlib import import_module
+from typing import Any, Never, NoReturn, Protocol, TypeVar
+
+# The classes of tasks, flows and flow files. They are parameters because `steps`, which defines them, imports this.
+TaskT_contra = TypeVar("TaskT_contra", contravariant=True)
+FlowT_contra = TypeVar("FlowT_contra", contravariant=True)
+FileT_contra = TypeVar("FileT_contra", contravariant=True)
+
+
+class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra]):
+    """The operations on tasks and flows that need more than the language."""
+
+    # Anywhere
+
+    def run_flow(self, flow: FlowT_contra | FileT_contra, params: dict[str, Any]) -> Any:
+        """Run a flow to its end, and return its result."""
+
+    def validators_of(self, flow: FlowT_contra) -> object:
+        """Return the targets of the steps that validate a flow's params, as attributes."""
+
+    def display(self, flow: FlowT_contra) -> dict[str, str]:
+        """Return a flow's graph, or its errors, by MIME type."""
+
+    def is_async_flow_running(self) -> bool:
+        """Return whether the calling code belongs to the function of an async flow."""
+
+    # Only in an async flow
+
+    def call_task(self, task: TaskT_contra, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+        """Return the step that calls a task."""
+
+    def call_flow(
+        self, flow: FlowT_contra | FileT_contra, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Awaitable[Any]:
+        """Return the step that runs a sub-flow."""
+
+    def call_map(
+        self,
+        target: TaskT_contra | FlowT_contra | FileT_contra,
+        items: Iterable[Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Awaitable[Any]:
+        """Return the steps that call a task or a flow once per item."""
+
+    def call_builtin(
+        self, verb: Callable[..., Any], name: str, payload: object, keys: dict[str, Any]
+    ) -> Awaitable[Any]:
+        """Return the step that `verb(payload, **keys)` would declare in a `def` flow."""
+
+    def declare_secret(self, name: str, source: dict[str, str]) -> None:
+        """Make a secret available to the flow's further steps."""
+
+    def refuse(self, problem: str, hint: str) -> NoReturn:
+        """Fail the flow, whether or not it catches the exception that this raises."""
+
+
+@cache
+def get_runtime() -> Runtime[Never, Never, Never]:
+    """Return the runtime, for the operations that take no task or flow. `steps` has it with their types."""
+    runtime: Runtime[Never, Never, Never] = import_module("graft.flow_runtime").GraftRuntime()
+    return runtime

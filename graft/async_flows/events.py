@@ -1,0 +1,155 @@
+"""Decoding of the journal's events: the params in `start`, and the result or the exception in each `finish`.
+
+Everything is decoded from its record on the first execution too, so a replay cannot receive anything else.
+
+Decoding can fail for a passing reason, such as a blob that has yet to be fetched. It therefore changes nothing that the
+flow can see, and the same event can be decoded again.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from graft.async_flows.conversions import Conversions
+from graft.async_flows.exceptions import StepFailed, step_exception, with_origin
+from graft.async_flows.flow_values import restore_flow_result
+from graft.async_flows.interaction import ReceivedRequest
+from graft.async_flows.pending import AwaitedCall, CallOutcome
+from graft.async_flows.received import Restored, watching
+from graft.async_flows.signals import SetAside
+from graft.async_flows.specs import StepSpec
+from graft.async_flows.step_loop import StepLoop
+from graft.plan.calls import PageEntry, ReceivedSignal
+from graft.statuses import NO_ANSWER
+from graft.usercode.typed_arguments import convert_result
+from graft.values import CodecError, Decoder
+from graft_dsl.python.steps import FlowFunction
+
+MAX_PROBLEM: Final = 500  # characters that describe an ill-typed message
+
+
+class EventDecoder:
+    """The decoder of one execution's events. It is called before an event is delivered, at the previous position."""
+
+    def __init__(self, loop: StepLoop) -> None:
+        self._loop = loop
+        self.conversions = Conversions()
+
+    @property
+    def _decoder(self) -> Decoder:
+        return self._loop.services.decoder(self._loop.allows_pickle)
+
+    @property
+    def _position(self) -> int:
+        """The position of the event that is being decoded."""
+        return self._loop.position + 1
+
+    def params(self, entry: PageEntry) -> dict[str, Any]:
+        """Return the arguments of the flow's function."""
+        services = self._loop.services
+        # A calling flow and then `graft.restart` have passed these exactly. They override the params of the plan.
+        tables: list[dict[str, Any]] = services.load(entry.value)
+        decoder = services.decoder(False)
+        with watching(decoder) as restored:
+            params = services.bind_params()
+            for table in tables:
+                params |= {name: decoder.decode(value) for name, value in table.items()}
+        for param in params.values():
+            self._note_received(param, restored, is_converted=True)
+        if tables:
+            self._loop.restart_params = tables[-1]
+        return params
+
+    def outcome(self, call: AwaitedCall, entry: PageEntry) -> CallOutcome:
+        """Return how a call has ended."""
+        with watching(self._decoder) as restored:
+            outcome = self._outcome(call, entry)
+        value = outcome.value
+        if isinstance(value, ReceivedRequest):
+            value = value.data
+        self._note_received(value, restored, is_converted=call.spec.converts_result)
+        return outcome
+
+    def _note_received(self, value: object, restored: Restored, *, is_converted: bool) -> None:
+        if self._loop.history_version > 0:
+            self._loop.received.add(value, restored, self._loop.services.encode_and_discard)
+        if is_converted:
+            self._loop.converted_names.add(value, restored)
+
+    def _outcome(self, call: AwaitedCall, entry: PageEntry) -> CallOutcome:
+        if call.cancelled_at:
+            has_result = entry.status == "succeeded" and entry.is_irrevocable
+            if not has_result and entry.status in ("succeeded", "cancelled", "skipped"):
+                return CallOutcome(is_cancelled=True)
+        elif entry.request_id:
+            return CallOutcome(self._request(call, entry))
+        elif entry.signal is not None and self._loop.history_version > 0:
+            return CallOutcome(self._signal(call, entry, entry.signal))
+
+        error: BaseException
+        if entry.status == "succeeded":
+            try:
+                value = self._restore(call.spec, self._loop.services.load(entry.value))
+                return CallOutcome(value, is_irrevocable=entry.is_irrevocable)
+            except ValueError as mismatch:
+                error = StepFailed("output_schema", str(mismatch), step=call.path)
+        elif entry.status == "skipped" and entry.reason == NO_ANSWER:
+            # The wait has timed out, and has `on_timeout="skip"`.
+            return CallOutcome(None)
+        elif entry.error is None or entry.status in ("cancelled", "skipped"):
+            error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
+        else:
+            error = step_exception(self._loop.services.load(entry.value), entry.error, self._decoder)
+        return CallOutcome(error=with_origin(error, self._position, entry.error))
+
+    def _restore(self, spec: StepSpec, stored: Any) -> Any:
+        """Convert a step's stored result to what awaiting it returns. Raises ValueError if it has another type."""
+        if isinstance(spec.target, FlowFunction):
+            return restore_flow_result(spec.target, stored, self._decoder)
+        if spec.has_python_type:
+            return convert_result(spec.options["returns"], stored, self._decoder)
+        return self._decoder.decode(stored)
+
+    # Messages. A validator may raise anything, and no sender's data may stop the run.
+
+    def _request(self, call: AwaitedCall, entry: PageEntry) -> ReceivedRequest:
+        if entry.converted is not None:
+            return ReceivedRequest(entry.request_id, self._decoder.decode(entry.converted))
+        try:
+            data = self._restore(call.spec, entry.value)
+        except Exception as error:
+            problem = str(error) or type(error).__name__
+            return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
+        return ReceivedRequest(entry.request_id, self._record_conversion(call, data))
+
+    def _signal(self, call: AwaitedCall, entry: PageEntry, signal: ReceivedSignal) -> Any:
+        if entry.converted is not None:
+            return self._decoder.decode(entry.converted)
+        # A class has the last word on its payload, since pydantic accepts more than the plan's type does.
+        problem = "" if call.spec.has_python_type else signal.mismatch
+        if not problem:
+            try:
+                data = self._restore(call.spec, entry.value)
+            except Exception as error:
+                problem = " ".join(str(error).split()) or type(error).__name__
+            else:
+                return self._record_conversion(call, data)
+        if self._position > self._loop.seen:
+            subject = f"an invalid signal {call.spec.payload} (the result of {call.path})"
+            self._loop.services.set_replaying(False)
+            self._loop.services.warn(f"set aside {subject}: {problem[:MAX_PROBLEM]}")
+        return SetAside(signal.remaining_ms)
+
+    def _record_conversion(self, call: AwaitedCall, value: Any) -> Any:
+        """Have a converted message recorded if that is possible, and return it as a replay will receive it."""
+        loop = self._loop
+        if loop.history_version == 0 or not call.spec.converts_result or self._position <= loop.seen:
+            return value
+        try:
+            stored = loop.services.encode(value, False, loop.received.substitute)
+            restored = self._decoder.decode(stored)
+        except CodecError:
+            return value
+        if self.conversions.add(call.ordinal, self._position, stored):
+            return restored
+        return value

@@ -1,0 +1,129 @@
+"""The comparison of what the function does with what its journal says that it did.
+
+A replay has *diverged* in two cases:
+
+* The journal has something that the function has not done: a call, or a cancellation. That shows when the entry is
+  read, because the event that caused it precedes it, and the loop has been run until idle since.
+* The function has done something that the journal lacks, in response to an event that an earlier activation has already
+  handled. That shows only at the end of the journal, since the entry could still follow.
+
+Nothing is recorded for a replay that has diverged, and the engine parks the function.
+"""
+
+from __future__ import annotations
+
+from graft.async_flows import divergence
+from graft.async_flows.divergence import Diverged
+from graft.async_flows.flow_run import FlowRun
+from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
+from graft.async_flows.step_loop import StepLoop
+from graft.errors import GraftError
+from graft.plan.calls import Call, CallDetails, PageEntry
+from graft.statuses import CANCELLED_BY_FLOW
+
+
+class ReplayCheck:
+    """The checks for one execution. Each method raises Diverged, and then has changed no call."""
+
+    def __init__(self, loop: StepLoop, run: FlowRun) -> None:
+        self._loop = loop
+        self._calls = loop.calls
+        self._run = run
+        # The values of `Call.python` so far. A change of version may explain a divergence.
+        self._pythons: set[int] = set()
+
+    # What the journal has, the function must have done.
+
+    def match_call(self, entry: PageEntry) -> None:
+        """Pair a `call` entry with a call that the function has made."""
+        recorded = entry.call
+        assert recorded is not None
+        self._pythons.add(recorded.python)
+        change = self._loop.converted_names.find_change(recorded.names)
+        if change is not None:
+            raise divergence.renamed(*change)
+        if not self._calls.match(recorded, entry.ordinal, entry.path):
+            raise self._unmatched(recorded, entry.details)
+
+    def match_cancellation(self, entry: PageEntry) -> None:
+        """Pair a `cancel` entry with a cancellation by the function."""
+        if not self._calls.match_cancellation(entry.ordinal):
+            raise self._diverged(f"it cancelled {self._describe(entry.ordinal)}", "it does not cancel that")
+
+    def check_finish(self, call: AwaitedCall, entry: PageEntry) -> None:
+        """Check that the function has cancelled a call which has ended for that reason."""
+        if entry.status == "cancelled" and entry.reason == CANCELLED_BY_FLOW and not call.cancelled_at:
+            raise self._diverged(f"it cancelled {call.describe()}", "it does not cancel that")
+
+    # What the function has done for an old event, the journal must have.
+
+    def check_nothing_is_new(self) -> None:
+        """Check that each unrecorded call and cancellation, and the function's end, follow a position after `seen`."""
+        seen = self._loop.seen
+        for ordinal, position in self._calls.unrecorded_cancels.items():
+            if position <= seen:
+                raise self._diverged(f"it waited for {self._describe(ordinal)}", "it cancels that")
+        oldest = next(iter(self._calls.unrecorded), None)
+        has_new_call = oldest is not None and oldest.started.cause <= seen
+        has_ended_early = 0 < self._run.ended_at <= seen
+        if not (has_new_call or has_ended_early):
+            return
+        for call in self._calls.recorded.values():
+            if not isinstance(call, LoopTimer):
+                raise self._diverged(f"it waited for {call.describe()}", self._describe_present())
+        raise self._diverged("it made no further call there", self._describe_present())
+
+    def check_sleeps_are_unchanged(self) -> None:
+        """Refuse an upgrade that changes the length of a sleep in progress, since the recorded length would stay."""
+        for call in self._calls.recorded.values():
+            if isinstance(call, StepCall) or call.cancelled_at or call.delay.replayed_ms is None:
+                continue
+            raise self._diverged(f"it called {call.describe()}", f"it sleeps for {call.delay.replayed_ms / 1000:g} s")
+
+    # Messages
+
+    def _diverged(self, recorded: str, replayed: str, difference: str = "") -> Diverged:
+        return divergence.diverged(recorded, replayed, difference, self._pythons)
+
+    def _describe(self, ordinal: int) -> str:
+        call = self._calls.recorded.get(ordinal)
+        return "a call" if call is None else call.describe()
+
+    def _describe_present(self) -> str:
+        """Describe what the function does now, in place of what the journal has."""
+        oldest = next(iter(self._calls.unrecorded), None)
+        if oldest is not None:
+            return f"it calls {oldest.describe()}"
+        if not self._run.ended_at:
+            return f"it waits at {self._run.waiting_lines()}"
+        error = self._run.ending().error
+        if error is None:
+            return "it has returned"
+        return f"it has raised {type(error).__name__}: {error}"
+
+    def _unmatched(self, recorded: Call, details: CallDetails | None) -> Diverged:
+        """Return the error for a recorded call that the function has not made."""
+        earlier = f"it called {describe_call(recorded)}"
+        call = self._calls.unrecorded.closest(recorded)
+        if call is None:
+            return self._diverged(earlier, self._describe_present())
+        now = f"it calls {call.describe()}"
+        if not (isinstance(call, StepCall) and recorded.template and call.spec.name == recorded.name):
+            return self._diverged(earlier, now)
+        if details is not None:
+            return self._diverged(earlier, now, self._difference(call, details))
+        error = self._diverged(earlier, now)
+        error.needs_details = True
+        return error
+
+    def _difference(self, call: StepCall, details: CallDetails) -> str:
+        """Describe the first difference between a call and a recorded one, or return "" if it cannot be seen."""
+        services = self._loop.services
+        difference = divergence.describe_arguments(services.load(details.arguments), call.arguments)
+        if difference:
+            return difference
+        try:
+            return divergence.describe_templates(details.template.encode(), services.template(call.spec))
+        except GraftError:
+            # The new call is invalid, which matters less than the divergence.
+            return ""

@@ -1,0 +1,89 @@
+"""What an activation reports to the engine: all that the function has done and that the journal does not have yet.
+
+The worker sends `Report.activation` as the `adds` of the attempt's outcome (`graft.worker.kinds.async_flows`), and
+`graft.engine.calls.settle` records it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from graft.async_flows.conversions import Conversions
+from graft.async_flows.exceptions import FlowError, position_of
+from graft.async_flows.flow_run import Ending, FlowRun
+from graft.async_flows.pending import StepCall
+from graft.async_flows.step_loop import StepLoop, digest_of
+from graft.errors import GraftError
+from graft.plan.calls import MAX_BATCH, MAX_BATCH_BYTES, MAX_TEXT, Activation, NewCall
+
+
+class Report(NamedTuple):
+    """The result of an activation. Unless it is suspended, the function has returned `value` or raised `error`."""
+
+    status: Literal["suspended", "succeeded", "failed", "cancelled"]
+    activation: Activation
+    value: Any = None
+    error: BaseException | None = None
+
+
+def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conversions, limit: int) -> Report:
+    """Report what the function has done up to the position `limit`, or as much of it as fits.
+
+    `header` has the fields that identify the execution. The engine activates the function again for whatever is left
+    out. Raises GraftError if a call is invalid.
+    """
+    seen = conversions.limit(loop.seen, limit)
+    size = loop.outbox.up_to(seen).size() + sum(map(len, conversions.between(loop.seen, seen).values()))
+    calls: list[NewCall] = []
+    templates: dict[int, msgspec.Raw] = {}
+    for call in loop.calls.unrecorded:
+        record = call.started
+        if record.cause > seen:
+            break
+        if len(calls) == MAX_BATCH or size > MAX_BATCH_BYTES:
+            # Some of the calls for this event are left out, so the event does not count as handled.
+            seen = record.cause - 1
+            break
+        if not isinstance(call, StepCall):
+            calls.append(NewCall(record, cancelled_at=call.cancelled_at))
+            continue
+        try:
+            template = loop.services.template(call.spec)
+            arguments = loop.services.pack(call.arguments)
+        except GraftError as error:
+            raise FlowError(f"{call.line}: {error.message}", hint=error.hint) from None
+        digest = digest_of(template)
+        if digest not in loop.calls.templates and digest not in templates:
+            templates[digest] = msgspec.Raw(template)
+            size += len(template)
+        size += len(arguments)
+        calls.append(NewCall(replace(record, template=digest), msgspec.Raw(arguments), call.cancelled_at))
+
+    sent = loop.outbox.up_to(seen)
+    notes = [note for note in (run.waiting_lines(), run.describe_failed_task()) if note]
+    activation = replace(
+        header,
+        seen=seen,
+        templates=templates,
+        calls=tuple(calls),
+        cancels=tuple(sorted(loop.calls.unrecorded_cancels.items())),
+        waits_at="; ".join(notes)[:MAX_TEXT],
+        published=sent.published,
+        replies=sent.replies,
+        conversions=conversions.between(loop.seen, seen),
+    )
+    return Report("suspended", activation)
+
+
+def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:
+    """Report the end of the function, with the last fields that it has published and its last replies."""
+    sent = loop.outbox.up_to(loop.outbox.limit(loop.position))
+    activation = replace(header, published=sent.published, replies=sent.replies)
+    if ending.status == "failed":
+        return Report("failed", replace(activation, failed_at=position_of(ending.error)), error=ending.error)
+    if ending.status == "restarted":
+        return Report("succeeded", replace(activation, restarts=True), ending.value)
+    return Report(ending.status, activation, ending.value)

@@ -1,0 +1,49 @@
+"""What an async flow needs from the process that runs it. `graft.worker.python.flow_host.FlowHost` provides it."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from graft.async_flows.specs import StepSpec
+from graft.values import Decoder
+from graft.values.encoding import Substitute
+
+
+class Services(Protocol):
+    """The operations that depend on the run, or that do I/O. They act for the attempt that is running the coroutine."""
+
+    def new_seed(self) -> int:
+        """Return the random seed for a history that has none yet."""
+
+    def bind_params(self) -> dict[str, Any]:
+        """Return the arguments of the flow's function."""
+
+    def secret_param(self, value: object) -> str | None:
+        """Return the name of the secret param that has this value, if one does."""
+
+    def has_secret(self, data: bytes) -> bool:
+        """Return whether JSON contains one of the run's secrets."""
+
+    def encode(self, value: object, allows_pickle: bool, substitute: Substitute) -> Any:
+        """Return the exact stored form of a value. Raises CodecError."""
+
+    def encode_and_discard(self, value: object, substitute: Substitute) -> None:
+        """Pass the tags of a value to `substitute` as `encode` would, but store nothing."""
+
+    def pack(self, table: dict[str, Any]) -> bytes:
+        """Return a table of stored values as JSON of a size that can be recorded. Raises GraftError."""
+
+    def load(self, stored: Any) -> Any:
+        """Return a stored value without references to spilled values."""
+
+    def decoder(self, allows_pickle: bool) -> Decoder:
+        """Return the decoder for the values that the flow receives."""
+
+    def template(self, spec: StepSpec) -> bytes:
+        """Compile a step to its template. Raises GraftError."""
+
+    def set_replaying(self, is_replaying: bool) -> None:
+        """Discard the flow's output, or stop doing so."""
+
+    def warn(self, text: str) -> None:
+        """Write a warning to the flow's log, unless its output is being discarded."""

@@ -1,0 +1,194 @@
+"""The description of a step that an async flow has created: what it calls, and with which arguments and options.
+
+A spec is compiled only when its step is recorded (`templates`), so a replay needs no compiler. The arguments of tasks
+and sub-flows bypass the compiler. They are stored exactly, and the node reads them from the variable `ARGUMENTS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextvars import Context
+from typing import Any, Final, NamedTuple
+
+from attrs import Factory, define
+
+from graft.plan import Tree
+from graft.plan.calls import ARGUMENTS
+from graft_dsl.python.references import Reference
+from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
+from graft_dsl.python.verbs import signal, sleep
+
+UNDO_PREFIX: Final = "undo."  # of the names of an undo's arguments
+
+# The options that say how a step runs, and not what it does. An upgrade may change them.
+_POLICIES: Final = frozenset(
+    {"retry", "timeout", "total_timeout", "queue_timeout", "heartbeat", "cache", "priority", "uses", "doc", "labels"}
+    | {"runs_on", "resources", "executor", "executor_options", "concurrency", "check", "undo"}
+)
+
+
+class BuiltIn(NamedTuple):
+    """A built-in step, such as `shell("make")`."""
+
+    # The function that declares such a step in a `def` flow.
+    verb: Callable[..., Planned[Any]]
+    # Its main argument, such as the command or the name of a signal.
+    payload: Any
+
+
+Target = Task[..., Any] | FlowFunction | FlowFile | BuiltIn
+"""What a step calls."""
+
+
+class Closure(NamedTuple):
+    """The function of an inline step, with the context variables of the code that has created it."""
+
+    function: Callable[..., Any]
+    context: Context
+
+
+class Undo(NamedTuple):
+    """The compensation of a step."""
+
+    # A function, or a node table such as `{"run": "rm -r out"}`.
+    function: Any
+    options: dict[str, Any]
+    # Without positional arguments, the function gets the step's result.
+    has_arguments: bool
+
+
+@define(eq=False)
+class StepSpec:
+    """A step as the flow has written it."""
+
+    # The name of its node. The engine numbers the steps of one name.
+    name: str
+
+    target: Target
+
+    # The step options of this call, without those of the `@task` decorator.
+    options: dict[str, Any]
+
+    # The values to store, by parameter name or, where a signature does not tell that, by position. Those of the undo
+    # have `UNDO_PREFIX`.
+    arguments: dict[str, Any] = Factory(dict)
+
+    # The arguments that are secrets. The node gets an expression for them, so that they are never stored.
+    # Invariant: no name is both here and in `arguments`.
+    expressions: dict[str, Tree] = Factory(dict)
+
+    # Set for an inline step.
+    closure: Closure | None = None
+
+    # The immutable values that the closure has captured, if the step has no `key`. Only their digest is stored.
+    captured: dict[str, Any] = Factory(dict)
+
+    undo: Undo | None = None
+
+    @property
+    def allows_pickle(self) -> bool:
+        """True if the call or the task's decorator enables `pickle`."""
+        if "pickle" in self.options:
+            return bool(self.options["pickle"])
+        return isinstance(self.target, Task) and bool(self.target.options().get("pickle"))
+
+    @property
+    def is_signal(self) -> bool:
+        return isinstance(self.target, BuiltIn) and self.target.verb is signal
+
+    @property
+    def is_plain_sleep(self) -> bool:
+        """True for `graft.sleep` without options, which is a timer and needs no template."""
+        return isinstance(self.target, BuiltIn) and self.target.verb is sleep and not self.options
+
+    @property
+    def payload(self) -> Any:
+        """The main argument of a built-in step, or None."""
+        return self.target.payload if isinstance(self.target, BuiltIn) else None
+
+    @property
+    def has_python_type(self) -> bool:
+        """True for a built-in step whose `returns` is an annotation, and not a type in the syntax of a flow file."""
+        returns = self.options.get("returns", "")
+        return isinstance(self.target, BuiltIn) and not isinstance(returns, (str, dict, list))
+
+    @property
+    def converts_result(self) -> bool:
+        """True if annotations convert the step's result from JSON, as for a typed signal or a `def` flow."""
+        if isinstance(self.target, FlowFunction):
+            return not self.target.is_async
+        return self.has_python_type
+
+    def identity(self) -> str:
+        """Return what has to be equal on replay, besides the stored arguments.
+
+        It is part of `Call.digest`, so this text must never change for a given step.
+        """
+        if self.captured:
+            return fingerprint(self.captured)
+        if isinstance(self.target, BuiltIn):
+            options = {key: value for key, value in self.options.items() if key not in _POLICIES}
+            return fingerprint((self.target.verb.__name__, self.target.payload, options))
+        # A flow file has no qualified name.
+        name = getattr(self.target, "__qualname__", "")
+        return f"{name} {sorted(self.expressions.items())}"
+
+    def summary(self) -> str:
+        """Describe a step that has no stored arguments, for messages."""
+        if self.captured:
+            return f"a closure over {', '.join(self.captured)}"
+        if self.payload is None:
+            return ""
+        return fingerprint(self.payload)
+
+    def warning(self) -> str:
+        """Return a warning about the step's task, or an empty string."""
+        if not (isinstance(self.target, Task) and self.target._has_sync_wrapper()):
+            return ""
+        return (
+            f"the decorator above `@task` on `{self.target.function.__name__}` returns before the step runs, so it "
+            "cannot retry or catch its errors: use `@task(retry=…)`, or put `@task` above the decorator"
+        )
+
+    def add_arguments(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Add arguments, and return those that have to be stored."""
+        to_store = {}
+        for name, value in arguments.items():
+            if isinstance(value, Reference):
+                self.expressions[name] = value._tree
+            else:
+                to_store[name] = value
+        self.arguments |= to_store
+        return to_store
+
+    def bind_param(self, argument: str, param: str) -> None:
+        """Have the node read an argument from a secret param of the run, instead of storing it."""
+        self.expressions[argument] = ("attr", ("var", "params"), param)
+        del self.arguments[argument]
+
+    def trees(self, prefix: str = "") -> dict[str, Tree]:
+        """Return the expressions for the arguments of the step, or with `UNDO_PREFIX`, of its undo."""
+        trees: dict[str, Tree] = {name: ("attr", ("var", ARGUMENTS), name) for name in self.arguments}
+        trees |= self.expressions
+        is_for_undo = prefix == UNDO_PREFIX
+        return {
+            name.removeprefix(prefix): tree
+            for name, tree in trees.items()
+            if name.startswith(UNDO_PREFIX) == is_for_undo
+        }
+
+
+def fingerprint(value: object) -> str:
+    """Return a string that identifies an option's value in any process. It is part of `Call.digest`."""
+    if isinstance(value, Reference):
+        return repr(value._tree)
+    if isinstance(value, Mapping):
+        entries = sorted(f"{key!r}: {fingerprint(item)}" for key, item in value.items())
+        return f"{{{', '.join(entries)}}}"
+    if isinstance(value, (list, tuple)):
+        return f"[{', '.join(map(fingerprint, value))}]"
+    if isinstance(value, (set, frozenset)):
+        return f"[{', '.join(sorted(map(fingerprint, value)))}]"
+    if hasattr(value, "__qualname__"):
+        return f"{value.__module__}:{value.__qualname__}"
+    return repr(value)

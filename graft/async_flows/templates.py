@@ -1,0 +1,309 @@
+"""Compilation of a step that an async flow has created (`specs`) to its template (`graft.plan.calls`).
+
+The step is declared as the only node of a `def` flow, and that flow is compiled as usual. So step options are defined
+once, and mean the same in every kind of flow. This runs in the flow's worker, which has already imported its modules.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+from collections.abc import Callable, Hashable, Mapping
+from contextvars import Context
+from pathlib import Path
+from types import FunctionType
+from typing import Any, Final, Protocol
+
+from attrs import define, evolve
+
+from graft.app.flows.python_flows import build_in_process, inspection, python_target
+from graft.async_flows.computed_durations import with_expired_timeouts, with_valid_durations
+from graft.async_flows.interaction import receive
+from graft.async_flows.specs import UNDO_PREFIX, BuiltIn, StepSpec, fingerprint
+from graft.errors import InvalidFlow, UsageError
+from graft.expressions.trees import free_vars
+from graft.plan import Block, Node, Plan, Tree, encode
+from graft.plan.actions import FlowAction, PythonAction, WaitAction
+from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.signature import Signature
+from graft.plan.sim_settings import Simulation
+from graft.usercode.by_value.loading import sent_as
+from graft.usercode.by_value.origins import is_named
+from graft.usercode.functions import inspect_function
+from graft.usercode.param_validators import ParamValidator
+from graft.usercode.signatures import signature
+from graft_dsl.compiler import Compiled, compile_documents
+from graft_dsl.diagnostics import Diagnostic
+from graft_dsl.python import expression, secret
+from graft_dsl.python.documents import write_documents
+from graft_dsl.python.locations import WrittenDocument
+from graft_dsl.python.methods import is_bound_method, method_refusal
+from graft_dsl.python.recording import Argument, Recording, recording
+from graft_dsl.python.references import Misuse
+from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
+
+INHERITED_KEYS: Final = ("resources", "secrets", "defaults", "include")  # of the flow, which its steps refer to
+MAX_CACHED: Final = 1024  # templates
+_ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
+
+Secrets = Mapping[str, Mapping[str, str]]
+"""The sources of the secrets that a flow has declared, by name."""
+
+
+class Recorder(Hashable, Protocol):
+    """A simulation, which calls functions in its own process and mocks the other steps."""
+
+    def target_of(self, task: Callable[..., Any]) -> str:
+        """Return the name by which the simulation finds a function."""
+
+    def compiled(self, template: Plan, simulation: Simulation, returns: object) -> None:
+        """Note a new template, with the `returns` option of its step."""
+
+
+@define
+class _CacheEntry:
+    template: bytes | None = None
+
+
+@functools.lru_cache(maxsize=MAX_CACHED)
+def _cache_entry(*key: Hashable) -> _CacheEntry:
+    """Return the cache's entry for a key. The spec itself cannot be the key, because it holds its arguments."""
+    return _CacheEntry()
+
+
+def template_of(
+    flow: FlowFunction, spec: StepSpec, secrets: Secrets, base: Path, recorder: Recorder | None = None
+) -> bytes:
+    """Return the encoded template for a step of `flow`, whose directory is `base`. Raises GraftError."""
+    keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
+    inherited = {key: option.value for key, option in keys.items()}
+    entry = _cache_entry(
+        _version_of(spec.target.verb if isinstance(spec.target, BuiltIn) else spec.target),
+        _version_of(None if spec.undo is None else spec.undo.function),
+        fingerprint((spec.name, spec.options, spec.payload, spec.undo, list(spec.arguments), spec.expressions)),
+        fingerprint((inherited, secrets)),
+        base,
+        recorder,
+    )
+    if entry.template is None:
+        compilation = _Compilation(spec, base, recorder)
+        # In an empty context no flow is running, so calling a task declares a node.
+        entry.template = encode(Context().run(compilation.compile, flow, keys, secrets))
+    return entry.template
+
+
+def _version_of(target: object) -> Hashable:
+    """Identify the version of a task or a flow. Each run has its own copy of one that was sent by value."""
+    if isinstance(target, FlowFile):
+        return target.path, os.path.exists(target.path) and os.stat(target.path).st_mtime_ns
+    function = getattr(target, "function", target)
+    if not callable(function):
+        return None
+    return sent_as.get(function, target)
+
+
+def _empty() -> None:
+    """The code of the flow that declares a template's node."""
+
+
+class _Compilation:
+    """The compilation of one template."""
+
+    def __init__(self, spec: StepSpec, base: Path, recorder: Recorder | None) -> None:
+        self._spec = spec
+        self._base = base
+        self._recorder = recorder
+        self._inspection = inspection(base)
+        # The targets of the tasks that the node refers to, and their undecorated functions by those targets.
+        self._targets: dict[Callable[..., Any], str] = {}
+        self._functions: dict[str, Callable[..., Any]] = {}
+
+    def compile(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Plan:
+        """Return the template. `keys` has the settings that it inherits from `flow`. Raises UsageError."""
+        spec = self._spec
+        try:
+            compiled = self._compile_declaration(flow, keys, secrets)
+        except Misuse as error:
+            raise UsageError(str(error), hint=error.suggestion) from None
+        except InvalidFlow as error:
+            raise _invalid_step(spec, error) from None
+        plan = compiled.plan
+        node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
+        node = evolve(node, check=self._complete(node.check, spec.trees()), undo=self._complete(node.undo, {}))
+        root = evolve(plan.root, nodes=(node,), outputs=None)
+        plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
+        if self._recorder is not None:
+            # The simulated members were set up before these needs were known.
+            plan = evolve(plan, blocks=tuple(map(_placed_anywhere, plan.blocks)))
+            self._recorder.compiled(plan, compiled.simulation, spec.options.get("returns"))
+        return plan
+
+    def _compile_declaration(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Compiled:
+        # The stub has the flow's globals, in which the compiler looks up the names in annotations.
+        function = FunctionType(_empty.__code__, inspect.unwrap(flow.function).__globals__, "call")
+        recorded = Recording(FlowFunction(function, keys), {})
+        recording.set(recorded)
+        for name, source in secrets.items():
+            secret(name, **source)
+        _declare(with_valid_durations(self._spec))
+        hooks = evolve(self._inspection, target_of=self._target_of, signature_of=self._signature_of_function)
+        target = self._spec.target
+        if isinstance(target, FlowFunction) and target.is_async:
+            # An async sub-flow gets exact arguments, which need no validator.
+            hooks = evolve(hooks, validation_of=lambda *_: {})
+        documents = write_documents(recorded, hooks, self._base)
+        return compile_documents(
+            documents, self._base, python=self._signature_of_target, flows=_build_sub_flow, allow_outside=True
+        )
+
+    # The hooks of the compiler
+
+    def _target_of(self, task: Callable[..., Any]) -> str:
+        if task not in self._targets:
+            function = getattr(task, "__graft_function__", task)
+            if self._recorder is None:
+                target = _importable_target(function, self._base)
+            else:
+                target = self._recorder.target_of(task)
+            self._targets[task] = target
+            self._functions[target] = function
+        return self._targets[task]
+
+    def _signature_of_function(self, function: Callable[..., Any]) -> Signature:
+        # The step's own task is declared without arguments. `_with_arguments` adds them after the compiler.
+        target = self._spec.target
+        if isinstance(target, Task) and function is target.function:
+            return _ANY_ARGUMENTS
+        return self._inspection.signature_of(function)
+
+    def _signature_of_target(self, target: str, base: str) -> Signature:
+        if target not in self._functions:
+            return signature(target, base)
+        # Only the tasks inside a sub-flow already have their arguments.
+        if isinstance(self._spec.target, (FlowFunction, FlowFile)):
+            return self._inspection.signature_of(self._functions[target])
+        return _ANY_ARGUMENTS
+
+    def _complete(self, node: Node | None, offered: dict[str, Tree]) -> Node | None:
+        """Give a check or an undo the `offered` arguments that it names. Raises UsageError if it lacks a required one.
+
+        Otherwise that would show only during a recovery.
+        """
+        if node is None or not isinstance(node.action, PythonAction) or node.action.target not in self._functions:
+            return node
+        function = self._functions[node.action.target]
+        given = {key[1] for key, _ in node.action.with_[1:]}
+        if "__wrapped__" in vars(function) or "0" in given:
+            # Its signature does not tell what it needs.
+            return node
+        params = inspect_function(node.action.target, function).params
+        for name, param in params.items():
+            if param.required and name not in given and name not in offered:
+                problem = f"`{function.__name__}` needs the argument `{name}`, which `{self._spec.name}` lacks"
+                hint = (
+                    "a check can name the step's own parameters and `ctx`; "
+                    "give an undo its arguments: `.undo(function, x)`"
+                )
+                raise UsageError(problem, hint=hint)
+        missing = {name: tree for name, tree in offered.items() if name in params and name not in given}
+        return _with_exact_arguments(node, missing)
+
+
+def _importable_target(function: Callable[..., Any], base: Path) -> str:
+    """Return the name by which a worker finds a function. Raises UsageError if it has none."""
+    if function in sent_as:
+        return sent_as[function]
+    if isinstance(function, ParamValidator) and not is_named(function):
+        from graft.usercode.by_value.pickling import store_task  # lazy: it imports cloudpickle
+
+        return store_task(function, base)
+    if is_bound_method(function):
+        problem, hint = method_refusal(function)
+        raise UsageError(problem, hint=hint)
+    if "<" in function.__qualname__:
+        hint = "workers find tasks by name, so define it with `def` outside the flow"
+        raise UsageError(f"the task `{function.__name__}` is defined inside a function", hint=hint)
+    return f"{function.__module__}:{function.__qualname__}"
+
+
+def _build_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
+    """Trace a Python flow that a TOML sub-flow refers to."""
+    target = python_target(name, str(directory))
+    if target is None:
+        raise UsageError(f"{name} is not a Python flow", hint="`file.py:flow`, or `package.module:flow`")
+    return build_in_process(target, float("inf")), target.base
+
+
+def _invalid_step(spec: StepSpec, error: InvalidFlow) -> UsageError:
+    first = next(item for item in error.diagnostics if isinstance(item, Diagnostic) and item.severity == "error")
+    message = f"invalid step `{spec.name}`: {first.message}"
+    if first.wanted:
+        message += f"; expected {first.wanted}"
+    return UsageError(message, hint=first.suggestion)
+
+
+def _placed_anywhere(block: Block) -> Block:
+    def anywhere(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
+        return tuple(evolve(node, runs_on=(), resources=()) for node in nodes)
+
+    return evolve(block, nodes=anywhere(block.nodes), finals=anywhere(block.finals))
+
+
+def _declare(spec: StepSpec) -> None:
+    """Declare a step in the current recording, with placeholders for its arguments."""
+    options = _as_options(spec.options)
+    step: Planned[Any]
+    if isinstance(spec.target, BuiltIn):
+        step = spec.target.verb(spec.target.payload, name=spec.name, **spec.options)
+    elif isinstance(spec.target, Task):
+        step = spec.target.plan((), options | {"name_": spec.name})
+    else:
+        # The compiler accepts this expression for a param of any type.
+        unknown = expression("from_json(run.id)")
+        step = spec.target(**dict.fromkeys(spec.trees(), unknown), **options, name_=spec.name)
+    undo = spec.undo
+    if undo is None:
+        return
+    if undo.has_arguments:
+        step.undo({"python": undo.function, **undo.options})
+    else:
+        placeholders = dict.fromkeys(spec.trees(UNDO_PREFIX))
+        step.undo(undo.function, **placeholders, **_as_options(undo.options))
+
+
+def _as_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Spell step options so that no parameter of the function can take them."""
+    return {f"{key}_": value for key, value in options.items()}
+
+
+def _with_arguments(node: Node, spec: StepSpec) -> Node:
+    """Replace the placeholders in a compiled node with expressions that read the call's stored arguments."""
+    for tree in spec.expressions.values():
+        if any(name != "params" and not name.startswith("secrets.") for name in free_vars(tree)):
+            problem = f"an argument of `{spec.name}` is a placeholder of a `def` flow"
+            raise UsageError(problem, hint="pass a Python value")
+    node = _with_exact_arguments(node, spec.trees())
+    if node.check is not None:
+        node = evolve(node, check=_with_exact_arguments(node.check, {}))
+    if node.undo is not None:
+        node = evolve(node, undo=_with_exact_arguments(node.undo, spec.trees(UNDO_PREFIX)))
+    if isinstance(spec.target, BuiltIn) and spec.target.verb is receive and isinstance(node.action, WaitAction):
+        return evolve(node, action=evolve(node.action, signal=REQUEST_PREFIX + spec.target.payload))
+    if spec.closure is not None and isinstance(node.action, PythonAction):
+        # The flow's `defaults` may have set a cache or an executor, which an inline step cannot have.
+        return evolve(node, action=evolve(node.action, role="inline"), cache=None, executor="")
+    return node
+
+
+def _with_exact_arguments(node: Node, trees: dict[str, Tree]) -> Node:
+    """Give a function or a sub-flow its arguments, in addition to those that it has."""
+    action = node.action
+    if not isinstance(action, (PythonAction, FlowAction)):
+        return node
+    entries = dict(action.with_[1:])
+    entries |= {("const", name): tree for name, tree in trees.items()}
+    action = evolve(action, with_=("dict", *entries.items()))
+    if isinstance(action, PythonAction):
+        action = evolve(action, role="call")
+    return evolve(node, action=action)

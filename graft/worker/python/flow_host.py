@@ -1,0 +1,254 @@
+"""A worker's coroutine of an async flow, and the services that it gets from the attempt which is running it."""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from graft.async_flows.conversions import CoroutineOutdated
+from graft.async_flows.divergence import Diverged
+from graft.async_flows.execution import Execution
+from graft.async_flows.flow_values import flow_of, restore_defaults
+from graft.async_flows.reports import Report
+from graft.async_flows.services import Services
+from graft.async_flows.specs import Closure, StepSpec
+from graft.errors import UsageError
+from graft.plan.actions import PythonAction
+from graft.plan.calls import Activation, JournalPage
+from graft.plan.spilled import INLINE_BYTES, spill_fields
+from graft.storage.blobs.payloads import DiscardedPayloads
+from graft.usercode.by_value.run_copies import unload_count
+from graft.usercode.functions import ArgumentProblem, PythonFunction
+from graft.values import Decoder, Encoder
+from graft.values.encoding import Substitute
+from graft.values.run_time_classes import RunTimeClasses
+from graft.worker.attempt import NO_LOG
+from graft.worker.failures import AttemptLost, StepFailure
+from graft.worker.python import import_context
+from graft.worker.python.current_step import PythonStep, current
+from graft.worker.python.flow_thread import FlowThread
+from graft.worker.python.typed_values import encode_argument, make_decoder
+from graft.worker.results import StoredValue, encode_result
+from graft.worker.spilled_inputs import InputLoader
+
+if TYPE_CHECKING:
+    from graft.worker.attempt import RunningAttempt
+    from graft.worker.logs.store import StepLog
+
+REPLACED: Final = "the flow's coroutine was replaced"
+
+
+class FlowHost(Services):
+    """A coroutine, which outlives the attempts that run it. `graft.worker.kinds.async_flows.FlowHosts` caches it."""
+
+    def __init__(self, attempt: RunningAttempt, function: PythonFunction, page: JournalPage) -> None:
+        self._function = function
+        self._flow = flow_of(function)
+
+        # The attempt that is running the coroutine, or None between activations.
+        self.attempt: RunningAttempt | None = attempt
+
+        # Held while the coroutine runs.
+        self._lock = threading.Lock()
+
+        # The thread on which the coroutine runs, and its id once it has.
+        self.thread = FlowThread()
+        self.thread_id = 0
+
+        # The cache evicts the coroutine only while no attempt uses it, and not before the Trio time `kept_until`.
+        # `used_at` is the monotonic time of its last use.
+        self.users = 0
+        self.kept_until = 0.0
+        self.used_at = time.monotonic()
+
+        # Reloading a module makes new classes. A coroutine from before the reload would fail `isinstance` on newly
+        # decoded results, so it is replayed instead of continued.
+        self._unloads_at_start = unload_count()
+
+        # The names of the secret params, by their values.
+        self._secret_params: dict[str, str] = {}
+
+        # The warnings about tasks that it has written, so that a loop does not repeat them.
+        self._warned: set[str] = set()
+
+        # The decoders of the current attempt, by whether they load pickles.
+        self._decoders: dict[bool, Decoder] = {}
+
+        # The classes that its values have been decoded to, among those that cannot be imported.
+        self._classes = RunTimeClasses()
+
+        # The flow's code sees itself as this step, to which its output and its threads are attributed.
+        self.step = PythonStep(self, attempt.resources.supervisor)
+        self.step.is_called = True
+
+        context = Context()
+        context.run(current.set, self.step)
+        context.run(import_context.enter, attempt.assignment.base)
+        self.execution = Execution(self._flow, page, self, context)
+
+    @property
+    def log(self) -> StepLog:
+        """The log for the flow's output, which discards it during a replay."""
+        if self.step.is_muted or self.attempt is None:
+            return NO_LOG
+        return self.attempt.log
+
+    @property
+    def _attempt(self) -> RunningAttempt:
+        assert self.attempt is not None, "the coroutine runs outside an activation"
+        return self.attempt
+
+    def can_continue(self, page: JournalPage) -> bool:
+        """Return whether the coroutine can read a page. Otherwise a new one must replay the journal."""
+        return self.execution.can_continue(page) and self._unloads_at_start == unload_count()
+
+    def activate(self, attempt: RunningAttempt, page: JournalPage) -> Report:
+        with self._acting_for(attempt):
+            return self.execution.activate(page)
+
+    def find_closure(self, attempt: RunningAttempt, page: JournalPage) -> Closure | Activation | None:
+        _, _, ordinal = attempt.assignment.key
+        with self._acting_for(attempt):
+            return self.execution.find_closure(page, ordinal)
+
+    @contextmanager
+    def _acting_for(self, attempt: RunningAttempt) -> Iterator[None]:
+        with self._lock:
+            if self.execution.loop.is_draining:
+                # The coroutine was evicted while this call was queued.
+                raise AttemptLost("lost_member", REPLACED)
+            self.attempt = attempt
+            self.thread_id = threading.get_ident()
+            self._decoders.clear()
+            try:
+                yield
+            except Diverged:
+                self._check_classes()
+                raise
+            else:
+                self._check_classes()
+            finally:
+                self.attempt = None
+                self._decoders.clear()
+
+    def _check_classes(self) -> None:
+        """Raise CoroutineOutdated if the coroutine may have missed a class (`graft.values.run_time_classes`)."""
+        if self._classes.is_outdated():
+            raise CoroutineOutdated
+
+    def close(self) -> None:
+        """Unwind the coroutine, which runs user code."""
+        with self._lock:
+            self.execution.close()
+            if not self.execution.has_tasks:
+                # The step refers back to this host.
+                del self.step
+
+    def try_close(self) -> bool:
+        """Close the coroutine if that neither blocks nor runs user code, and return whether it is closed."""
+        if not self._lock.acquire(blocking=False):
+            return False
+        try:
+            if self.execution.has_tasks:
+                return False
+            self.execution.release()
+            del self.step
+            self.thread.stop()
+            return True
+        finally:
+            self._lock.release()
+
+    # Services
+
+    def new_seed(self) -> int:
+        return secrets.randbits(62) or 1
+
+    def bind_params(self) -> dict[str, Any]:
+        attempt = self._attempt
+        action = attempt.assignment.node.action
+        assert isinstance(action, PythonAction)
+        params = attempt.evaluate(action.with_)
+        hidden = attempt.assignment.hidden
+        self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
+        decoder = self.decoder(False)
+        try:
+            bound = self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=decoder)
+        except ArgumentProblem as problem:
+            first, *others = map(str, problem.args)
+            raise StepFailure("python.TypeError", first, "\n".join(others)) from None
+        return bound | restore_defaults(self._flow, params, decoder)
+
+    def secret_param(self, value: object) -> str | None:
+        if type(value) is not str:
+            return None
+        return self._secret_params.get(value)
+
+    def has_secret(self, data: bytes) -> bool:
+        return self._attempt.redact_result(data) != data
+
+    def encode(self, value: object, allows_pickle: bool, substitute: Substitute | None = None) -> Any:
+        version = self.execution.loop.history_version
+        return encode_argument(self._attempt, value, version, self._classes, substitute, pickle=allows_pickle)
+
+    def encode_and_discard(self, value: object, substitute: Substitute) -> None:
+        loop = self.execution.loop
+        store = None if self._attempt.payloads is None else DiscardedPayloads()
+        encoder = Encoder(store, pickle=loop.allows_pickle)
+        encoder.history_version = loop.history_version
+        encoder.substitute = substitute
+        encoder.exact(value)
+
+    def pack(self, table: dict[str, Any]) -> bytes:
+        attempt = self._attempt
+        try:
+            data = encode_result(StoredValue(table), None, attempt.assignment.max_result_bytes)
+        except StepFailure as failure:
+            raise UsageError(failure.title.replace("the result", "the table of arguments")) from None
+        self._check_no_secret(data)
+        if len(data) <= INLINE_BYTES or attempt.payloads is None:
+            return data
+        return msgspec.json.encode(spill_fields(table, INLINE_BYTES, attempt.payloads.write))
+
+    def _check_no_secret(self, data: bytes) -> None:
+        if self.has_secret(data):
+            hint = "pass a secret param to a task as an argument of its own, or use `graft.secret()`"
+            raise UsageError("the step contains a secret, which would be stored in the history", hint=hint)
+
+    def load(self, stored: Any) -> Any:
+        payloads = self._attempt.payloads
+        if payloads is None:
+            return stored
+        return InputLoader(payloads.read).load(stored)
+
+    def decoder(self, allows_pickle: bool) -> Decoder:
+        if allows_pickle not in self._decoders:
+            decoder = make_decoder(self._attempt, pickle=allows_pickle)
+            decoder.history_version = self.execution.loop.history_version
+            decoder.run_time_classes = self._classes
+            self._decoders[allows_pickle] = decoder
+        return self._decoders[allows_pickle]
+
+    def template(self, spec: StepSpec) -> bytes:
+        from graft.async_flows.templates import template_of  # lazy: a replay does not need the compiler
+
+        warning = spec.warning()
+        if warning and warning not in self._warned:
+            self._warned.add(warning)
+            self.warn(warning)
+        template = template_of(self._flow, spec, self.execution.loop.secrets, self._attempt.assignment.base)
+        self._check_no_secret(template)
+        return template
+
+    def set_replaying(self, is_replaying: bool) -> None:
+        self.step.is_muted = is_replaying
+
+    def warn(self, text: str) -> None:
+        if not self.step.is_muted and self.attempt is not None:
+            self.attempt.warn(text)
