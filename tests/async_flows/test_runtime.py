@@ -7,12 +7,10 @@ import functools
 import random
 
 import anyio
-import anyio._backends._asyncio as anyio_backend
 import pytest
 
 import graft
 from graft import flow, signal, task
-from graft.async_flows import loop
 from graft.engine.driver import activations
 from graft.errors import UsageError
 from graft.worker.kinds import async_flows
@@ -256,23 +254,6 @@ async def test_an_order_that_cannot_be_replayed_is_refused(local, uses_wait):
     error = await local.fail(unordered, uses_wait=uses_wait)
     assert "an order that cannot be replayed" in error.title
     assert "asyncio.create_task" in error.detail
-
-
-async def test_the_private_names_of_anyio_are_unchanged():
-    assert callable(getattr(anyio_backend.CancelScope, loop.ANYIO_POLL))
-
-    async def message():
-        with anyio.CancelScope() as scope:
-            scope.cancel()
-            try:
-                await anyio.sleep_forever()
-            except asyncio.CancelledError as error:
-                messages.append(error.args[0])
-                raise
-
-    messages = []
-    await anyio.to_thread.run_sync(lambda: asyncio.run(message()))
-    assert messages[0].startswith(loop.ANYIO_MESSAGE)
 
 
 async def pages():

@@ -297,7 +297,9 @@ class FlowFunctions:
         code = self._closure(node) if needs_coroutine(node) else self._program.resolve(node, self._base).function
         function = inspect.unwrap(code)
         namespaces = [getattr(function, "__globals__", {}), *map(vars, self._program.modules.values())]
-        return store_exception(example_error(error_type.removeprefix("python."), namespaces))
+        stored = store_exception(example_error(error_type.removeprefix("python."), namespaces))
+        assert stored is not None, "an example is never too large"
+        return stored
 
 
 def _converted(annotation: Any, stored: Any) -> Any:
