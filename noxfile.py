@@ -78,7 +78,7 @@ def dead(session: nox.Session) -> None:
 
 @nox.session
 def types(session: nox.Session) -> None:
-    """Type-check the source with mypy, and the public types with mypy and pyright."""
+    """Type-check the source with mypy, and the public types and the examples with mypy and pyright."""
     _sync(session, "--extra=test", "--group=lint")
     session.run("mypy")
     session.run("basedpyright")

@@ -424,7 +424,7 @@ PYTHON_API = (
     ("Talking to callers", "graft", "publish requests Request"),
     ("Talking to a run", "graft", "signal_with_start asignal_with_start request_with_start arequest_with_start"),
     ("State, streams and rejections", "graft", "PublishedState StreamItem RequestRejected"),
-    ("Fan-out", "graft_dsl.python.steps", "Task"),
+    ("Step options and fan-out", "graft_dsl.python.steps", "Task"),
     ("Built-in steps", "graft", "shell exec_ http notify value sleep until approval signal fail"),
     ("Run-time values", "graft", "status_of error_of errors_of expression template"),
     ("Inside a step", "graft", "Context KeptFile Secret Skip NodeResult Next"),

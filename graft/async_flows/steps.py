@@ -20,6 +20,7 @@ from graft.async_flows.scopes import to_seconds
 from graft.async_flows.signatures import split_call
 from graft.async_flows.specs import UNDO_PREFIX, StepSpec, Undo
 from graft.async_flows.step_loop import StepLoop, current_task
+from graft_dsl.python.options import without_using
 from graft_dsl.python.snapshots import snapshot
 
 # The methods of a step in a `def` flow that an async flow does not have, and their alternatives.
@@ -126,6 +127,7 @@ class Step(FlowAwaitable):
         if isinstance(function, dict) or not callable(function):
             spec.undo = Undo(snapshot(function), {}, has_arguments=False)
             return self
+        function, kwargs = without_using(function, kwargs)
         undecorated = getattr(function, "function", function)
         arguments, options = split_call(undecorated, args, kwargs, is_partial=not args)
         spec.undo = Undo(function, options, has_arguments=bool(args))

@@ -27,7 +27,7 @@ from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 
 if TYPE_CHECKING:
-    from graft_dsl.python.steps import AsyncFlow
+    from graft_dsl.python.signatures import AsyncFlow
 
 Params = Mapping[str, Any] | None
 R = TypeVar("R")
@@ -45,7 +45,7 @@ class _Options(_Placement, total=False):
 
 
 @overload
-def run(flow: AsyncFlow[R], params: Params = None, **options: Unpack[_Options]) -> R: ...
+def run(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> R: ...
 @overload
 def run(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
 def run(
@@ -87,7 +87,7 @@ def run(
 
 
 @overload
-async def arun(flow: AsyncFlow[R], params: Params = None, **options: Unpack[_Options]) -> R: ...
+async def arun(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> R: ...
 @overload
 async def arun(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
 async def arun(
@@ -104,6 +104,10 @@ async def arun(
     return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
 
 
+@overload
+def start(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> Run[R]: ...
+@overload
+def start(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Run: ...
 def start(
     flow: Flow,
     params: Params = None,
@@ -118,6 +122,10 @@ def start(
     return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor)))
 
 
+@overload
+async def astart(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> AsyncRun[R]: ...
+@overload
+async def astart(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> AsyncRun: ...
 async def astart(
     flow: Flow,
     params: Params = None,

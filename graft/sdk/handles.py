@@ -9,7 +9,7 @@ from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from graft.api import operations
 from graft.api.interaction import PublishedState, StreamItem, StreamPage, check_after, to_state
@@ -27,13 +27,20 @@ from graft.values import Decoder
 from graft.values.json_data import to_json
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
     from graft.app.location import Location
     from graft.sdk.loading import LoadedFlow
 
+    # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
+    R = typing_extensions.TypeVar("R", covariant=True, default=Any)
+else:
+    R = TypeVar("R", covariant=True)
 
-class AsyncRun:
+
+class AsyncRun(Generic[R]):
     """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
 
     Cancelling a method does not cancel the run.
@@ -56,9 +63,9 @@ class AsyncRun:
         if line.time >= self._since:
             notify(plain_text(f"[{line.path}] {line.text}"))
 
-    async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109 - shared with `Run`
+    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - shared with `Run`
         """Wait for the result. See `Run.result`."""
-        return await self._result(timeout, resume=True)
+        return cast("R", await self._result(timeout, resume=True))
 
     async def _result(self, seconds: float | None, *, resume: bool) -> Any:
         with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
@@ -176,22 +183,23 @@ class _Events(AsyncIterator["EventView"]):
         return self._events.popleft()
 
 
-class Run:
+class Run(Generic[R]):
     """A handle of a run, returned by `start` and `get_run`. It holds no resources, and any thread can use it.
 
-    A method that waits for the run or changes it also resumes it, if it was interrupted.
+    A method that waits for the run or changes it also resumes it, if it was interrupted. For type checkers, `Run[R]`
+    is a run whose result has the type `R`.
 
     Attributes:
         id: The id of the run, for `get_run` and the command line.
     """
 
-    def __init__(self, run: AsyncRun) -> None:
+    def __init__(self, run: AsyncRun[R]) -> None:
         self.id, self._run = run.id, run
 
     def __repr__(self) -> str:
         return f"<graft.Run {self.id}>"
 
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: float | None = None) -> R:
         """Wait until the run finishes, and return what its flow returns. Step output is printed on standard error.
 
         Raises:

@@ -32,17 +32,23 @@ async def steps(texts: list[str], by_name: dict[str, str]) -> str:
     assert_type(await child.map(by_name), dict[str, int])
     assert_type(await fulfil("a", []), Any)
     assert_type(await signal("paid"), Any)
-    forgotten: int = count("a")  # type: ignore[assignment]
+    assert_type(await signal("paid", returns=list[int], timeout="1h"), list[int])
+    assert_type(await signal("paid", returns=int, timeout="1h", on_timeout="skip"), Any)
+    await signal("paid", returns="int")
+    await signal("paid", returns=int | None)
     mistyped: str = await count("a")  # type: ignore[assignment]
-    await shell("echo", env={"A": forgotten})
+    await shell("echo", env={"A": mistyped})
     return mistyped
 
 
 @flow
 async def concurrency() -> None:
-    assert_type(await asyncio.gather(count("a"), charge(3)), tuple[int, Charge])
+    # mypy infers `int | Any` for these, and pyright `int`.
+    length, paid = await asyncio.gather(count("a"), charge(3))
+    length.upper()  # type: ignore[union-attr]
+    paid["id"].upper()
+    (await asyncio.wait_for(child("a"), 3)).upper()  # type: ignore[union-attr]
     assert_type(asyncio.create_task(count("a")), asyncio.Task[int])
-    assert_type(await asyncio.wait_for(child("a"), 3), int)
     async with asyncio.TaskGroup() as group:
         assert_type(group.create_task(child("a")), asyncio.Task[int])
 
@@ -61,5 +67,9 @@ async def concurrency() -> None:
 async def callers() -> None:
     assert_type(graft.run(child, {"text": "a"}), int)
     assert_type(await graft.arun(steps), str)
+    assert_type(graft.start(child, {"text": "a"}, id="a").result(), int)
+    assert_type(await graft.astart(steps), graft.AsyncRun[str])
+    handle: graft.Run = graft.start(child)
+    assert_type(handle.result(), Any)
     assert_type(graft.run(fulfil), Any)
     assert_type(graft.run("flow.toml"), Any)

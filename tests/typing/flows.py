@@ -64,12 +64,10 @@ def what_a_call_gives(orders: list[dict[str, Any]]) -> None:
     assert_type(charge(3), Planned[Charge])
     assert_type(quote.map(orders), Planned[list[Price]])
     assert_type(refund(charge(3)), Planned[None])
-    assert_type(in_a_file("a").after(fulfil("a")), Any)  # outside a flow, the call returns the result
-    assert_type(pack("a").repeat(lambda out: out == "done", max=3).on_failure(), Planned[str])
-    assert_type(quote(orders).outputs, Any)
-    assert_type(quote(orders), Price)  # type: ignore[assert-type]
-    cents: int = quote(orders)  # type: ignore[assignment]
-    shell("echo", env={"CENTS": cents})
+    assert_type(in_a_file("a").after(fulfil("a", [])), Any)  # outside a flow, the call returns the result
+    assert_type(pack("a", charge=charge(3)).repeat(lambda out: out == "done", max=3).on_failure(), Planned[str])
+    assert_type(quote(orders[0]).outputs, Any)
+    assert_type(quote(orders[0]), Price)  # type: ignore[assert-type]
 
 
 @flow

@@ -59,6 +59,7 @@ from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_functio
 from graft_dsl.python.literals import LiteralTracer, Source
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
 from graft_dsl.python.methods import is_bound_method, method_refusal, needs_instance
+from graft_dsl.python.options import Configured
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -620,6 +621,8 @@ class _Writer:
 
     def attached(self, spec: Any, at: KeyPath) -> Any:
         """Convert an `undo` or `check`, given as a function, a call or a table."""
+        if isinstance(spec, Configured):
+            spec = {"python": spec.target} | {key.rstrip("_"): value for key, value in spec.keywords.items()}
         if isinstance(spec, AttachedCall):
             table: dict[str, Any] = {"python": self.target(spec.function, at)}
             function = spec.function.function if isinstance(spec.function, Task) else spec.function

@@ -44,7 +44,7 @@ NONDETERMINISTIC: Final[dict[str, frozenset[str]]] = {
 
 _NAMES: Final = frozenset(NONDETERMINISTIC).union(*NONDETERMINISTIC.values())
 
-_PLANNING: Final = (f"{PACKAGE}.steps", f"{PACKAGE}.verbs")
+_PLANNING: Final = (f"{PACKAGE}.options", f"{PACKAGE}.steps", f"{PACKAGE}.verbs")
 _NO_STEPS: Final = ("Param", "Retry", "flow", "secret", "task")
 _TRY: Final = async_or("use `step.catch(Error, to=handler)` for `except`, `with finally_():` for `finally`")
 _TYPE_PATTERNS: Final = (ast.MatchClass, ast.MatchMapping, ast.MatchSequence, ast.MatchSingleton)

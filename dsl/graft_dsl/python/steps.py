@@ -3,9 +3,10 @@
 Inside a `def` flow, calling a task declares a step and returns a `Planned`. Inside an async flow, it returns an
 awaitable (`graft.async_flows.calls`). Elsewhere it calls the function.
 
-Type checkers cannot tell these apart, so they always see a `Planned`, and are told that it is a coroutine too. Its
-arguments are typed `Any`, because no annotation can express "an `int` or a reference to one", or add the step options
-to a signature. `task.function` keeps the original signature.
+Type checkers cannot tell these apart, so they always see a `Planned`, and are told that it is a coroutine too. No
+annotation can express "an `int` or a placeholder for one", so they are also told that it derives from `Any`. It then
+passes for any argument, and a call can be checked against its function's signature (`signatures.pyi`). The price is
+that a forgotten `await` goes unreported.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ import functools
 import inspect
 import sys
 import typing
-from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
 
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
+from graft_dsl.python.options import Configured, StepOptions, without_using
 from graft_dsl.python.recording import (
     Argument,
     AttachedCall,
@@ -55,16 +57,8 @@ Caught = str | type[BaseException]
 _NO_ITEMS: Any = object()
 
 if TYPE_CHECKING:
-
-    class _Step(Reference, Coroutine[Any, Any, R]):
-        """A coroutine, because `asyncio.create_task` accepts no other awaitable."""
-
-        send: Any  # in a `def` flow, these are fields of the result
-        throw: Any
-        close: Any
-
-        def __await__(self) -> Generator[Any, Any, R]: ...
-
+    from graft_dsl.python.signatures import AsyncFlow, DagFlow, HasLaterContext, TypedTask
+    from graft_dsl.python.signatures import Step as _Step
 else:
 
     class _Step(Reference, Generic[R]):
@@ -164,6 +158,7 @@ class Planned(_Step[R]):
             raise Misuse(
                 "`.undo()` requires a function or a dict", 'use `.undo(cancel)` or `.undo({"run": "…"})`', code="GR604"
             )
+        function, kwargs = without_using(function, kwargs)
         _function_name(function)
         arguments = args or (self.outputs,)
         return self._set("undo", AttachedCall(function, arguments, kwargs, args_optional=not args), 0)
@@ -180,8 +175,9 @@ class Planned(_Step[R]):
 
             charge(order).catch(CardDeclined, to=notify_customer)
         """
-        if isinstance(to, Task):
-            to = to.plan((error_of(self),), {}, args_optional=True)
+        handler, options = without_using(to, {})
+        if isinstance(handler, Task):
+            to = handler.plan((error_of(self),), options, args_optional=True)
         if not isinstance(to, Planned):
             raise Misuse("invalid handler in `.catch()`", "pass a task or a step of this flow as `to`", code="GR604")
         on = [error for group in errors for error in (group if isinstance(group, tuple) else (group,))]
@@ -383,6 +379,25 @@ class Task(Generic[P, R]):
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
 
+    def using(self, /, **options: Unpack[StepOptions]) -> Any:
+        """Set step options for the call or `map` that follows, which type checkers can then check.
+
+        The options override those of the decorator, and never clash with the function's parameters. The result can be
+        stored and reused, or passed to `Planned.undo` and `Planned.catch`. Outside a flow, the options have no effect.
+
+        Args:
+            **options: The step's `name`, and options such as `timeout`, `retry` and `max_parallel`.
+
+        Raises:
+            TypeError: If an option is unknown.
+
+        Example::
+
+            page = await fetch.using(timeout="5s", retry=Retry(3))(url)
+            pages = await fetch.using(max_parallel=8).map(urls)
+        """
+        return Configured(self, tuple(self._params), options)
+
     @overload
     def map(self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, R]]: ...
     @overload
@@ -430,15 +445,24 @@ class Task(Generic[P, R]):
 
 class _TaskDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+    def __call__(self, function: type, /) -> TypedTask[..., Any]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def __call__(self, function: HasLaterContext, /) -> TypedTask[..., Any]: ...
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedTask[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> TypedTask[P, R]: ...
 
 
+# The arguments of a class node are the fields of its `config`, which no type can express.
 @overload
-def task(function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+def task(function: type, /) -> TypedTask[..., Any]: ...
 @overload
-def task(function: Callable[P, R], /) -> Task[P, R]: ...
+def task(function: HasLaterContext, /) -> TypedTask[..., Any]: ...
+@overload
+def task(function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedTask[P, R]: ...
+@overload
+def task(function: Callable[P, R], /) -> TypedTask[P, R]: ...
 @overload
 def task(**keys: Any) -> _TaskDecorator: ...
 def task(function: Any = None, /, **keys: Any) -> Any:
@@ -448,8 +472,9 @@ def task(function: Any = None, /, **keys: Any) -> Any:
     async. In a `def` flow, the call declares a step and returns a `Planned`. Anywhere else, such as in another task or
     a unit test, it calls the function directly.
 
-    A call can override the task's options, and name the step with `name=`. If the function has a parameter with the
-    same name as an option, add a trailing underscore to set the option: `timeout_="5s"`.
+    `Task.using` overrides the task's options for a call, and names its step: `fetch.using(timeout="5s")(url)`. A call
+    also takes them inline, but type checkers then skip its arguments. If the function has a parameter with the same
+    name as an inline option, add a trailing underscore to set the option: `timeout_="5s"`.
 
     Args:
         function: A module-level function (sync or async) or class node.
@@ -502,6 +527,10 @@ class FlowFunction:
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
+
+    def using(self, /, **options: Unpack[StepOptions]) -> Any:
+        """Set step options for the sub-flow. See `Task.using`."""
+        return Configured(self, self.params, options)
 
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
@@ -594,6 +623,10 @@ class FlowFile:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
 
+    def using(self, /, **options: Unpack[StepOptions]) -> Any:
+        """Set step options for the sub-flow. See `Task.using`."""
+        return Configured(self, self.params or (), options)
+
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
@@ -634,37 +667,23 @@ def is_table(result: Any) -> bool:
     return result is None or (isinstance(result, dict) and not isinstance(result, Reference))
 
 
-if TYPE_CHECKING:
-
-    class AsyncFlow(FlowFunction, Generic[R]):
-        """A `FlowFunction` whose function is an `async def` that returns `R`."""
-
-        def __call__(self, *args: Any, **kwargs: Any) -> Planned[R]: ...
-
-        @overload
-        def map(self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, R]]: ...
-        @overload
-        def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[list[R]]: ...
-        def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[Any]: ...
-
-
 class _FlowDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[..., Reference], /) -> FlowFunction: ...
+    def __call__(self, function: Callable[P, Reference], /) -> DagFlow[P]: ...  # a `Planned` would match the next one
     @overload
-    def __call__(self, function: Callable[..., Coroutine[Any, Any, R]], /) -> AsyncFlow[R]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncFlow[P, R]: ...  # type: ignore[overload-overlap]
     @overload
-    def __call__(self, function: Callable[..., Any], /) -> FlowFunction: ...
+    def __call__(self, function: Callable[P, R], /) -> DagFlow[P]: ...  # with `Any` for `R`, mypy finds ambiguity
 
 
 @overload
 def flow(file: str, /) -> FlowFile: ...
 @overload
-def flow(function: Callable[..., Reference], /) -> FlowFunction: ...  # a `Planned` would match the next one
+def flow(function: Callable[P, Reference], /) -> DagFlow[P]: ...  # a `Planned` would match the next one
 @overload
-def flow(function: Callable[..., Coroutine[Any, Any, R]], /) -> AsyncFlow[R]: ...
+def flow(function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncFlow[P, R]: ...  # type: ignore[overload-overlap]
 @overload
-def flow(function: Callable[..., Any], /) -> FlowFunction: ...
+def flow(function: Callable[P, R], /) -> DagFlow[P]: ...  # with `Any` for `R`, mypy finds ambiguity
 @overload
 def flow(**keys: Any) -> _FlowDecorator: ...
 def flow(function: Any = None, /, **keys: Any) -> Any:

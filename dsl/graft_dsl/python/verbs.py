@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Literal, cast
+from typing import Any, Literal, TypeVar, cast, overload
 
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import Argument, call_site, current_recording, in_async_flow
@@ -16,6 +16,7 @@ from graft_dsl.python.references import Reference
 from graft_dsl.python.runtime import get_runtime
 from graft_dsl.python.steps import Planned, PlannedScope
 
+R = TypeVar("R")
 _OMITTED: Any = object()
 
 
@@ -147,6 +148,14 @@ def approval(name: Any, question: Any = _OMITTED, /, **keys: Any) -> Planned[Any
     )
 
 
+@overload
+def signal(name: str, /, *, on_timeout: Any, **keys: Any) -> Planned[Any]: ...  # its result may be that value
+@overload
+def signal(name: str, /, *, returns: type[R], **keys: Any) -> Planned[R]: ...
+@overload  # If `R` does not fit where the result is used, mypy tries the next overload, which must not give `Any`.
+def signal(name: str, /, *, returns: type, **keys: Any) -> Planned[object]: ...
+@overload
+def signal(name: str, /, **keys: Any) -> Planned[Any]: ...
 def signal(name: str, /, **keys: Any) -> Planned[Any]:
     """Declare a step that waits for a signal sent to the run. Its result is the signal's data.
 

@@ -104,7 +104,8 @@ def _parts(value: Any) -> Iterable[Any]:
         is_own = value.__module__ == "__main__" or (file and is_project_code(file) and not _is_stateless(value))
         return _values(dict(vars(value))) if is_own else ()
     if _is_stateless(kind):  # such as a task
-        return [getattr(value, "__dict__", {}).get("__graft_function__")]
+        attributes = getattr(value, "__dict__", {})
+        return [attributes.get("__graft_function__"), attributes.get("__wrapped__")]
     return gc.get_referents(value)
 
 

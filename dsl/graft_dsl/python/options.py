@@ -1,0 +1,108 @@
+"""Step options as Python keywords, and the object that `using` returns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import timedelta
+from typing import Any, Literal, TypedDict
+
+from graft_dsl.python.recording import in_async_flow, recording
+from graft_dsl.suggest import closest
+
+Duration = str | float | timedelta
+Table = Mapping[str, Any]
+
+
+class StepOptions(TypedDict, total=False):
+    """The keywords of `using`: `name`, and the keys that `graft_dsl.grammar.keys` allows on a task.
+
+    The compiler validates the values, and rejects the options that do not apply to a sub-flow or in an async flow.
+    """
+
+    affinity: str | Table
+    artifacts: Any
+    as_: str
+    cache: Duration | Table
+    catch: Sequence[Table]
+    check: Callable[..., Any] | Table
+    concurrency: Table
+    doc: str
+    each_key: Any
+    effect: str
+    ends: Literal["failed"]
+    event_loop: str
+    executor: str
+    executor_options: Table
+    expands: Any
+    for_each: Any
+    heartbeat: Duration
+    join: str
+    labels: Mapping[str, str]
+    matrix: Table
+    max_parallel: int
+    name: str
+    needs: Sequence[Any]
+    on_failure: str
+    pickle: bool
+    priority: int
+    queue_timeout: Duration
+    repeat: Table
+    resources: Table
+    retry: Table
+    returns: Any
+    runs_on: Mapping[str, str]
+    timeout: Duration
+    tolerate: int | str
+    total_timeout: Duration
+    trust_check: bool
+    undo: Callable[..., Any] | Table
+    use: Any
+    uses: Any
+    when: Any
+    with_: Table
+
+
+class Configured:
+    """A task or flow with step options for its calls, as returned by `using`.
+
+    Attributes:
+        target: The task or flow.
+        keywords: The options, spelled with the trailing underscore that tells them from the target's own parameters.
+    """
+
+    def __init__(self, target: Any, params: Collection[str], options: Mapping[str, Any]) -> None:
+        # Code that inspects what a task refers to follows `__wrapped__`.
+        self.target = self.__wrapped__ = target
+        self.keywords = {_keyword_of(option, params): value for option, value in options.items()}
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        if recording.get() is None and not in_async_flow():
+            return self.target(*args, **kwargs)
+        return self.target(*args, **self.keywords | kwargs)
+
+    def map(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Run the target once per item. See `Task.map`."""
+        return self.target.map(*args, **self.keywords | kwargs)
+
+
+def without_using(function: Any, kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Return the task and the keywords of a call of `function`, which may be the result of `using`."""
+    if isinstance(function, Configured):
+        return function.target, function.keywords | kwargs
+    return function, kwargs
+
+
+def _keyword_of(option: str, params: Collection[str]) -> str:
+    """Return the keyword that sets `option` in a call of a function with these parameters."""
+    known = StepOptions.__optional_keys__
+    if option not in known:
+        guess = closest(option, sorted(known))
+        if option in params or guess is None:
+            hint = "pass the function's arguments in the call that follows: `.using(timeout=…)(x)`"
+        else:
+            hint = f"did you mean `{guess}`?"
+        raise TypeError(f"`using()` got the unknown step option `{option}`; {hint}")
+    keyword = f"{option.rstrip('_')}_"
+    if keyword in params:
+        raise TypeError(f"`using()` cannot set `{option}`, because `{keyword}` is a parameter; rename that parameter")
+    return keyword
