@@ -4,7 +4,7 @@ The coroutine is a deterministic function of its journal (`graft.plan.calls`). I
 delivered, and then runs until every branch is blocked. So any process can rebuild it by replaying the journal, and it
 can be dropped at any time. Nothing here knows about workers, so the simulator runs the same code.
 
-The way of `await charge(card)` through this package:
+The path of `await charge(card)` through this package:
 
 1. `calls.call_task` describes the step as a `specs.StepSpec`, and `steps.create_step` encodes its arguments.
 2. Awaiting the `steps.Step` passes a `pending.StepCall` to `step_loop.StepLoop.start_call`, and blocks the branch.
