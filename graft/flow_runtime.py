@@ -11,10 +11,10 @@ from typing import Any, NoReturn
 import graft
 from graft.async_flows.current import running, running_loop
 from graft_dsl.python.runtime import Runtime
-from graft_dsl.python.steps import FlowFile, FlowFunction, Task
+from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 
 
-class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile]):
+class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]):
     """The runtime of this process."""
 
     def run_flow(self, flow: FlowFunction | FlowFile, params: dict[str, Any]) -> Any:
@@ -55,7 +55,7 @@ class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile]):
         return call_map(target, items, args, kwargs)
 
     def call_builtin(
-        self, verb: Callable[..., Any], name: str, payload: object, keys: dict[str, Any]
+        self, verb: Callable[..., Planned[Any]], name: str, payload: object, keys: dict[str, Any]
     ) -> Awaitable[Any]:
         from graft.async_flows.calls import call_builtin
 

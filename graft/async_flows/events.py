@@ -10,15 +10,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from graft.async_flows.conversions import Conversions
 from graft.async_flows.exceptions import StepFailed, step_exception, with_origin
-from graft.async_flows.flow_values import restore_flow_result
 from graft.async_flows.interaction import ReceivedRequest
 from graft.async_flows.pending import AwaitedCall, CallOutcome
-from graft.async_flows.received import Restored, watching
 from graft.async_flows.signals import SetAside
 from graft.async_flows.specs import StepSpec
 from graft.async_flows.step_loop import StepLoop
+from graft.async_flows.values.conversions import Conversions
+from graft.async_flows.values.flow_values import restore_flow_result
+from graft.async_flows.values.received import Restored, watching
 from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.statuses import NO_ANSWER
 from graft.usercode.typed_arguments import convert_result
@@ -122,7 +122,8 @@ class EventDecoder:
             return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
         return ReceivedRequest(entry.request_id, self._record_conversion(call, data))
 
-    def _signal(self, call: AwaitedCall, entry: PageEntry, signal: ReceivedSignal) -> Any:
+    def _signal(self, call: AwaitedCall, entry: PageEntry, signal: ReceivedSignal) -> object:
+        """Return the payload of a signal, or `SetAside` if it does not match its type."""
         if entry.converted is not None:
             return self._decoder.decode(entry.converted)
         # A class has the last word on its payload, since pydantic accepts more than the plan's type does.

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from graft.async_flows.exception_graphs import IS_REBUILT, OWN_PREFIX, rebuild_graph, store_graph
-from graft.async_flows.exception_trees import NO_TREE, rebuild_tree, store_tree
+from graft.async_flows.values.exception_graphs import IS_REBUILT, OWN_PREFIX, rebuild_graph, store_graph
+from graft.async_flows.values.exception_trees import NO_TREE, rebuild_tree, store_tree
 from graft.errors import GraftError
 from graft.plan import ErrorRecord
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper

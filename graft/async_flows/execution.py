@@ -17,12 +17,12 @@ from functools import partial
 
 from graft.async_flows import interpreter, reports
 from graft.async_flows.current import running
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.events import EventDecoder
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.guards import guarding
 from graft.async_flows.pending import LoopTimer
-from graft.async_flows.replay_check import ReplayCheck
+from graft.async_flows.replay.check import ReplayCheck
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
 from graft.async_flows.services import Services
 from graft.async_flows.specs import Closure
@@ -133,7 +133,7 @@ class Execution:
     def _deliver(self, entry: PageEntry) -> None:
         """Deliver an event, and run the flow's code until every branch is blocked again."""
         loop = self.loop
-        # Decoding may fail, so it comes before any change.
+        # Decoding may fail, and is then repeated by a later activation. So the position advances only after it.
         wake = self._decode(entry)
         loop.outbox.discard(loop.seen)
         loop.position += 1
@@ -193,8 +193,8 @@ class Execution:
     def close(self) -> None:
         """Unwind the coroutine, without any effect on the run.
 
-        Its `finally` blocks run, but their steps raise a cancellation instead of starting, and their output is
-        discarded. A coroutine that refuses to end is never freed.
+        Its `finally` blocks run, and their output is discarded. A step that they await does not start: it blocks, and
+        is cancelled in the next round (`FlowRun.drain`). A coroutine that outlasts all rounds is never freed.
         """
         self.loop.is_draining = True
         self.loop.services.set_replaying(True)

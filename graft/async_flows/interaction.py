@@ -122,7 +122,8 @@ class _Requests(AsyncIterator[Request[Any]]):
 
     async def __anext__(self) -> Request[Any]:
         while True:
-            received: ReceivedRequest = await call_builtin(receive, self._name, self._name, self._options)
+            received = await call_builtin(receive, self._name, self._name, self._options)
+            assert isinstance(received, ReceivedRequest)
             request = Request(received.answer_id, received.data)
             if not received.problem:
                 return request

@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 from itertools import count
 from types import AsyncGeneratorType, CoroutineType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
 
 from graft.async_flows import interpreter
 from graft.async_flows.cancellation import Interruption, TaskCancellation
@@ -153,7 +153,7 @@ class Task(asyncio.Task[Any]):
             return remaining + 1
         return remaining
 
-    def add_done_callback(self, fn: Callable[[Any], object], /, **options: Any) -> None:
+    def add_done_callback(self, fn: Callable[[Self], object], /, **options: Any) -> None:
         self.is_observed = True
         super().add_done_callback(fn, **options)
 
@@ -184,7 +184,7 @@ class FlowLoop(_AbstractLoop):
         # The seconds since the history started. It changes only between events, and never decreases.
         self.now = 0.0
 
-        # The coroutine is being unwound to free it. Its steps then raise a cancellation instead of starting.
+        # The coroutine is being unwound to free it. No call starts any more, and none has to be stopped first.
         self.is_draining = False
 
         # The number of requests so far to cancel a task or a scope.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Self
 
 from graft.async_flows.exceptions import origin_of
@@ -30,7 +30,7 @@ class Map(FlowAwaitable):
         for step in steps.values():
             loop.unawaited.mark_awaited(step._number)
 
-    def undo(self, function: Any, /, *args: Any, **kwargs: Any) -> Self:
+    def undo(self, function: Callable[..., Any] | dict[str, Any], /, *args: Any, **kwargs: Any) -> Self:
         """Register a compensation for each item. See `graft.Planned.undo`."""
         for step in self._steps.values():
             step.undo(function, *args, **kwargs)

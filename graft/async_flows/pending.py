@@ -22,7 +22,8 @@ MAX_EDGES: Final = 200  # drawn into one call
 class CallOutcome(NamedTuple):
     """How a call has ended. A call that has neither an error nor `is_cancelled` has succeeded."""
 
-    value: Any = None
+    # What the `await` returns. A wait for a message gets a `SetAside` or a `ReceivedRequest`, which it unwraps.
+    value: object = None
     error: BaseException | None = None
     # The flow has cancelled the call, and the engine has confirmed that it is over.
     is_cancelled: bool = False

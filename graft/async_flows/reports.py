@@ -11,11 +11,11 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from graft.async_flows.conversions import Conversions
 from graft.async_flows.exceptions import FlowError, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.pending import StepCall
 from graft.async_flows.step_loop import StepLoop, digest_of
+from graft.async_flows.values.conversions import Conversions
 from graft.errors import GraftError
 from graft.plan.calls import MAX_BATCH, MAX_BATCH_BYTES, MAX_TEXT, Activation, NewCall
 

@@ -51,7 +51,7 @@ class Undo(NamedTuple):
     """The compensation of a step."""
 
     # A function, or a node table such as `{"run": "rm -r out"}`.
-    function: Any
+    function: Callable[..., Any] | dict[str, Any]
     options: dict[str, Any]
     # Without positional arguments, the function gets the step's result.
     has_arguments: bool

@@ -20,18 +20,19 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
-from graft.async_flows import divergence, interpreter
-from graft.async_flows.call_table import CallTable
-from graft.async_flows.converted_names import ConvertedNames
+from graft.async_flows import interpreter
 from graft.async_flows.exceptions import FlowError
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import FlowLoop, Task
 from graft.async_flows.outbox import Outbox
 from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep, StepCall
-from graft.async_flows.received import ReceivedValues
+from graft.async_flows.replay import divergence
+from graft.async_flows.replay.call_table import CallTable
 from graft.async_flows.services import Services
 from graft.async_flows.unawaited import UnawaitedSteps
 from graft.async_flows.unwinding import unwinding_position
+from graft.async_flows.values.converted_names import ConvertedNames
+from graft.async_flows.values.received import ReceivedValues
 from graft.errors import UsageError
 from graft.plan.calls import MAX_CALLS, MAX_TEXT, WARNING_CALLS, Call
 from graft.plan.quantities import MAX_DURATION_MS

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import types
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final, NoReturn, Self
 
 from graft.async_flows import interpreter
@@ -117,20 +117,20 @@ class Step(FlowAwaitable):
         super().__init__(loop, call.spec.name)
         self._call = call
 
-    def undo(self, function: Any, /, *args: Any, **kwargs: Any) -> Self:
+    def undo(self, function: Callable[..., Any] | dict[str, Any], /, *args: Any, **kwargs: Any) -> Self:
         """Register a compensation. See `graft.Planned.undo`."""
         if self._coroutine is not None:
             raise RuntimeError("`.undo()` must be called before the step is awaited")
         spec = self._call.spec
         if spec.undo is not None:
             self._loop.refuse(f"`{spec.name}` already has an `.undo()`", "combine the compensations into one function")
-        if isinstance(function, dict) or not callable(function):
+        if not callable(function):
             spec.undo = Undo(snapshot(function), {}, has_arguments=False)
             return self
-        function, kwargs = without_using(function, kwargs)
-        undecorated = getattr(function, "function", function)
+        task, kwargs = without_using(function, kwargs)
+        undecorated = getattr(task, "function", task)
         arguments, options = split_call(undecorated, args, kwargs, is_partial=not args)
-        spec.undo = Undo(function, options, has_arguments=bool(args))
+        spec.undo = Undo(task, options, has_arguments=bool(args))
         added = spec.add_arguments({UNDO_PREFIX + name: value for name, value in arguments.items()})
         if isinstance(self._call, StepCall):
             _store_arguments(self._loop, self._call, added)
@@ -161,56 +161,49 @@ def _store_arguments(loop: StepLoop, call: StepCall, arguments: dict[str, Any]) 
             call.arguments[name] = loop.store_argument(name, value, f" of `{call.spec.name}`")
 
 
-async def await_call(loop: StepLoop, call: StepCall | Sleep) -> Any:
+async def await_call(loop: StepLoop, call: StepCall | Sleep) -> object:
     """Start a call, block until its `finish` event is delivered, and return its result or raise its exception."""
     _, task = current_task(call.spec.name)
-    cancellation = task.cancellation
-    if cancellation.interruption is not None or cancellation.cancelled_scope() is not None:
-        # After a `throw`, `sys.exception()` misses what the outer frames are handling, until the task has yielded.
-        await _yield_to_loop()
-        pending = cancellation.pending()
-        if pending is not None:
-            raise with_origin(pending, loop.cancelled_at)
+    await _raise_if_cancelled(loop, task)
 
-    # If this is not None, the call is cleanup, and the cancellation that it follows does not interrupt it.
-    handled = None
-    if task.cancelling() or cancellation.cancelled_scope() is not None:
-        handled = cancellation.handled()
-
-    # The messages of the cancellations that arrive while the call is pending.
-    messages: list[object] = []
-
-    def on_cancel(message: object) -> None:
-        if not (_is_repeated(message, handled) or message in messages):
-            messages.append(message)
-            loop.cancel_call(call)
-
-    call.waiter = StepWaiter(loop, on_cancel)
+    requests = _CancelRequests(loop, task, call)
+    call.waiter = StepWaiter(loop, requests.add)
     call.locate(task)
     loop.start_call(call, task)
     try:
+        # `StepLoop.finish_call` completes this, and nothing else does: a cancellation only asks the engine to stop.
         outcome: CallOutcome = await call.waiter
     finally:
-        # The waiter refers to the call through `on_cancel`, which would be a reference cycle.
+        # The waiter refers back to the call, which would be a reference cycle.
         call.waiter = None
     task.frontier = {call.ordinal: None}
 
-    if messages:
-        cancelled = with_origin(cancelled_error(_furthest(messages, task)), call.cancelled_at)
-        if outcome.error is not None:
+    cancelled = requests.exception()
+    if outcome.error is not None:
+        if cancelled is not None:
             # The step has failed while it was being stopped. Its class may override `__setattr__`.
             vars(BaseException)["__context__"].__set__(outcome.error, cancelled)
-        elif outcome.is_irrevocable:
-            # The flow gets the result, and the cancellation at its next `await`.
-            if cancellation.cancelled_scope() is not None:
-                cancellation.delivered.clear()
-                loop.deliver_cancellation(task)
-        else:
-            raise cancelled
-    if outcome.error is not None:
         loop.has_failed_call = True
         raise outcome.error
+    if cancelled is not None and not outcome.is_irrevocable:
+        raise cancelled
+    if cancelled is not None and task.cancellation.cancelled_scope() is not None:
+        # The flow gets this result, and the cancellation at its next `await`.
+        task.cancellation.delivered.clear()
+        loop.deliver_cancellation(task)
     return outcome.value
+
+
+async def _raise_if_cancelled(loop: StepLoop, task: Task) -> None:
+    """Raise CancelledError instead of starting a step in a task that is being cancelled, unless the step is cleanup."""
+    cancellation = task.cancellation
+    if cancellation.interruption is None and cancellation.cancelled_scope() is None:
+        return
+    # After a `throw`, `sys.exception()` misses what the outer frames are handling, until the task has yielded.
+    await _yield_to_loop()
+    pending = cancellation.pending()
+    if pending is not None:
+        raise with_origin(pending, loop.cancelled_at)
 
 
 @types.coroutine
@@ -218,22 +211,47 @@ def _yield_to_loop() -> Generator[None]:
     yield
 
 
-def _is_repeated(message: object, handled: asyncio.CancelledError | None) -> bool:
-    """Return whether a cancellation predates the cleanup that is handling `handled`, and so does not interrupt it."""
-    if handled is None:
-        return False
-    if isinstance(message, CancelStatus):
-        return message.entered_during is not handled
-    return interpreter.is_from_anyio(message) and handled.args == (message,)
+class _CancelRequests:
+    """The cancellations that reach a task while it awaits one call. Several can, since the call takes time to stop."""
 
+    def __init__(self, loop: StepLoop, task: Task, call: StepCall | Sleep) -> None:
+        self._loop = loop
+        self._task = task
+        self._call = call
 
-def _furthest(messages: list[object], task: Task) -> object:
-    """Choose which of a step's cancellations it raises. Only Graft's scopes raise theirs again later."""
-    foreign = [message for message in messages if not isinstance(message, CancelStatus)]
-    if not foreign:
-        return messages[0]
-    scope = task.cancellation.overruling_scope()
-    if scope is not None and interpreter.is_from_anyio(foreign[0]):
-        # anyio recognizes its own cancellation by the message, and would not let it pass to the outer scope.
-        return scope
-    return foreign[0]
+        # The cancellation for which the call is cleanup, if it is. That one does not interrupt it.
+        self._cleanup_for: asyncio.CancelledError | None = None
+        if task.cancelling() or task.cancellation.cancelled_scope() is not None:
+            self._cleanup_for = task.cancellation.handled()
+
+        # The messages of the others, in order. That of one of Graft's scopes is its `CancelStatus`.
+        self._messages: list[object] = []
+
+    def add(self, message: object) -> None:
+        if not (self._predates_cleanup(message) or message in self._messages):
+            self._messages.append(message)
+            self._loop.cancel_call(self._call)
+
+    def _predates_cleanup(self, message: object) -> bool:
+        if self._cleanup_for is None:
+            return False
+        if isinstance(message, CancelStatus):
+            return message.entered_during is not self._cleanup_for
+        return interpreter.is_from_anyio(message) and self._cleanup_for.args == (message,)
+
+    def exception(self) -> BaseException | None:
+        """Return the one CancelledError that stands for all the requests, or None if there was none."""
+        if not self._messages:
+            return None
+        return with_origin(cancelled_error(self._choose_message()), self._call.cancelled_at)
+
+    def _choose_message(self) -> object:
+        # Graft's scopes raise their cancellation again later, so those of asyncio and anyio come first.
+        foreign = [message for message in self._messages if not isinstance(message, CancelStatus)]
+        if not foreign:
+            return self._messages[0]
+        scope = self._task.cancellation.overruling_scope()
+        if scope is not None and interpreter.is_from_anyio(foreign[0]):
+            # anyio recognizes its own cancellation by the message, and would not let it pass to the outer scope.
+            return scope
+        return foreign[0]

@@ -282,7 +282,7 @@ def wake(s: State, scope: Scope) -> None:
     function = function_of(s, scope)
     if function is not None and function.is_suspended:
         s.edit(function)
-        # Starting the step counts an attempt, but all its activations belong to the same one.
+        # Starting the step increments `attempt`, but users should not see each activation as a retry.
         function.attempt -= 1
         steps.enqueue(s, function)
 
@@ -478,6 +478,7 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
             continue
         if ordinal in journal.undoable and not is_irrevocable(s.node_of(step)):
             s.edit(step)
+            # As for the loser of a race in a DAG, its outcome does not count, and its effect is undone at the end.
             step.neutral = True
         if step.status in FINAL:
             continue

@@ -1,8 +1,8 @@
 """The protocol between the engine and an async flow's function, and the limits of such flows.
 
-An async flow compiles to a block whose last node is its function. Each attempt of that node is an *activation*: it
-reads a `JournalPage`, feeds the events in it to the coroutine, and reports an `Activation` with the calls that the
-coroutine made. Each call becomes a step of the flow's scope (`graft.engine.calls`).
+An async flow compiles to a block whose last node is its function. Each time that node is sent to a worker is an
+*activation*: it reads a `JournalPage`, feeds its events to the coroutine, and reports an `Activation` with the new
+calls. Each call becomes a step of the flow's scope (`graft.engine.calls`).
 
 A call's node is in a *template*: a plan whose root has that one node, and which reads the arguments from the variable
 `ARGUMENTS`. Calls with the same task and options share a template.
@@ -112,7 +112,7 @@ RAISED_BY_FLOW: Final = (1 << 62) - 1
 EntryKind = Literal["start", "finish", "stop", "call", "cancel", "convert"]
 EVENTS: Final = frozenset({"start", "finish", "stop"})
 """The kinds of entry that the function reacts to. The others record what it did: a call, its cancellation,
-or the conversion of a message (`graft.async_flows.conversions`)."""
+or the conversion of a message (`graft.async_flows.values.conversions`)."""
 
 
 def is_function(node: Node) -> bool:

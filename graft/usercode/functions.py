@@ -62,7 +62,7 @@ class PythonFunction:
     config: Parameter | None = None
     state: Parameter | None = None
     is_task: bool = False  # decorated with `@task`
-    flow: object = None  # the async flow whose function this is: see `graft.async_flows.flow_values.flow_of`
+    flow: object = None  # the async flow whose function this is: see `graft.async_flows.values.flow_values.flow_of`
     _required: frozenset[str] = field(init=False)
     _converters: dict[str, Callable[[Any], Any]] = field(init=False)
     _restorers: dict[str, Callable[[Any, IsInstance], Any] | None] = field(init=False)

@@ -30,7 +30,7 @@ MAX_SUMMARY_CHARS: Final = 120
 _NON_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # in MessagePack
 
 Substitute = Callable[[Any, Any], Any]
-"""A function that gets a value and its tag, and returns the tag to store (`graft.async_flows.received`)."""
+"""A function that gets a value and its tag, and returns the tag to store (`graft.async_flows.values.received`)."""
 
 
 def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:

@@ -159,7 +159,7 @@ async def call_routes(http, namespace, values, methods=("GET", "POST", "PUT", "D
     responses = {}
     for route in all_routes():
         if route.rule != PUBLIC and route.method in methods:
-            given = values | {"q": "conf", "start": "2020-01-01"}
+            given = values | {"q": "conf", "start": "2020-01-01", "keys": "new"}
             given |= {"name": values["schedule"]} if route.path.startswith("/schedules") else {}
             query = {p.name: given[p.name] for p in route.parameters if p.is_required and p.location == "query"}
             query |= {"q": given["q"]} if route.name == "find_log_lines" else {}

@@ -15,7 +15,7 @@ import pytest
 
 import graft
 from graft import flow, shell, signal, sleep, task
-from graft.async_flows import divergence
+from graft.async_flows.replay import divergence
 from graft.engine.driver.activations import Activations
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky

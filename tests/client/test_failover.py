@@ -53,6 +53,7 @@ class Flaky:
         self._engine, self._nursery = engine, nursery
         self.addresses = [f"unix:{directory}/m{number}" for number in range(2)]
         self._scopes: dict[str, trio.CancelScope] = {}
+        self._in_use = {address: trio.Lock() for address in self.addresses}  # until a stopped server has closed
 
     async def up(self, number: int) -> None:
         self._scopes[self.addresses[number]] = await self._nursery.start(self._serve, self.addresses[number])
@@ -62,7 +63,7 @@ class Flaky:
 
     async def _serve(self, address: str, *, task_status: Any) -> None:  # noqa: ASYNC114 - started by no context manager
         with trio.CancelScope() as scope:
-            async with open_services(self._engine, listen=address):
+            async with self._in_use[address], open_services(self._engine, listen=address):
                 task_status.started(scope)
                 await trio.sleep_forever()
 

@@ -24,7 +24,7 @@ import pydantic
 import pydantic_core
 
 from graft.async_flows.exceptions import step_exception, store_exception
-from graft.async_flows.unrecorded import Unrecorded
+from graft.async_flows.values.unrecorded import Unrecorded
 from graft.plan import ErrorRecord
 from graft.values import CodecError, Decoder, Encoder
 

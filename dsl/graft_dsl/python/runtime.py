@@ -11,13 +11,14 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Never, NoReturn, Protocol, TypeVar
 
-# The classes of tasks, flows and flow files. They are parameters because `steps`, which defines them, imports this.
+# `Task`, `FlowFunction`, `FlowFile` and `Planned`. They are parameters, as `steps`, which defines them, imports this.
 TaskT_contra = TypeVar("TaskT_contra", contravariant=True)
 FlowT_contra = TypeVar("FlowT_contra", contravariant=True)
 FileT_contra = TypeVar("FileT_contra", contravariant=True)
+StepT_contra = TypeVar("StepT_contra", contravariant=True)
 
 
-class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra]):
+class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
     """The operations on tasks and flows that need more than the language."""
 
     # Anywhere
@@ -54,7 +55,7 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra]):
         """Return the steps that call a task or a flow once per item."""
 
     def call_builtin(
-        self, verb: Callable[..., Any], name: str, payload: object, keys: dict[str, Any]
+        self, verb: Callable[..., StepT_contra], name: str, payload: object, keys: dict[str, Any]
     ) -> Awaitable[Any]:
         """Return the step that `verb(payload, **keys)` would declare in a `def` flow."""
 
@@ -66,7 +67,7 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra]):
 
 
 @cache
-def get_runtime() -> Runtime[Never, Never, Never]:
+def get_runtime() -> Runtime[Never, Never, Never, Never]:
     """Return the runtime, for the operations that take no task or flow. `steps` has it with their types."""
-    runtime: Runtime[Never, Never, Never] = import_module("graft.flow_runtime").GraftRuntime()
+    runtime: Runtime[Never, Never, Never, Never] = import_module("graft.flow_runtime").GraftRuntime()
     return runtime

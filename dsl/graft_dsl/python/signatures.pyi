@@ -78,7 +78,7 @@ class _Call(_Target[P, Item], Generic[P, Result, Item]):
     def using(self, **options: Unpack[StepOptions]) -> ConfiguredCall[P, Result, Item]:
         """Set step options for the call or `map` that follows: `fetch.using(timeout="5s")(url)`."""
 
-    @overload  # type: ignore[performance-limit]
+    @overload  # type: ignore[performance-limit, unused-ignore]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Result: ...
     @overload
     def __call__(self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...

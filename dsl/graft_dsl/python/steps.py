@@ -374,7 +374,8 @@ class Task(Generic[P, R]):
 
     def __call__(self, *args: Any, **kwargs: Any) -> Planned[R]:
         if in_async_flow():
-            return cast("Planned[R]", _runtime().call_task(self, args, kwargs))
+            # This is a `graft.async_flows.steps.Step`. Type checkers see a `Planned` in both kinds of flow.
+            return cast("Planned[R]", typed_runtime().call_task(self, args, kwargs))
         if recording.get() is None:
             return self.function(*args, **kwargs)  # type: ignore[no-any-return]
         return self.plan(args, kwargs)
@@ -414,7 +415,7 @@ class Task(Generic[P, R]):
             A step whose result has the same order, or keys, as `items`.
         """
         if in_async_flow() and items is not _NO_ITEMS:
-            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
+            return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         keys = call.pop("keys")
         return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)
@@ -523,7 +524,7 @@ class FlowFunction:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if in_async_flow():
-            return _runtime().call_flow(self, args, kwargs)
+            return typed_runtime().call_flow(self, args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
@@ -535,18 +536,18 @@ class FlowFunction:
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
-            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
+            return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
     @functools.cached_property
     def validators(self) -> Any:
         """The targets of the steps that validate the params, as attributes."""
-        return _runtime().validators_of(self)
+        return typed_runtime().validators_of(self)
 
     def _repr_mimebundle_(self, **_: Any) -> Any:
         """Display the flow as its graph in a notebook."""
-        return _runtime().display(self)
+        return typed_runtime().display(self)
 
     def __str__(self) -> str:
         """Return the flow's name on the command line."""
@@ -618,7 +619,7 @@ class FlowFile:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if in_async_flow():
-            return _runtime().call_flow(self, args, kwargs)
+            return typed_runtime().call_flow(self, args, kwargs)
         if recording.get() is None:
             return _run(self, args, kwargs)
         return self._plan(args, kwargs)
@@ -630,7 +631,7 @@ class FlowFile:
     def map(self, items: Any = _NO_ITEMS, /, *args: Any, **kwargs: Any) -> Planned[list[Any]]:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
-            return cast("Planned[Any]", _runtime().call_map(self, items, args, kwargs))
+            return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
         call = _map_arguments(items, args, kwargs)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
@@ -644,15 +645,15 @@ class FlowFile:
         )
 
 
-def _runtime() -> Runtime[Task[..., Any], FlowFunction, FlowFile]:
-    return cast("Runtime[Task[..., Any], FlowFunction, FlowFile]", get_runtime())
+def typed_runtime() -> Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]:
+    return cast("Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]", get_runtime())
 
 
 def _run(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     positional = dict(zip(flow.params or (), args, strict=False))
     if len(args) > len(positional):
         raise TypeError(f"too many positional arguments: the flow takes {len(positional)}")
-    return _runtime().run_flow(flow, dict(**positional, **kwargs))
+    return typed_runtime().run_flow(flow, dict(**positional, **kwargs))
 
 
 def result_shape(result: Any) -> Any:

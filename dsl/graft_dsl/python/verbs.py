@@ -14,7 +14,7 @@ from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import Argument, call_site, current_recording, in_async_flow
 from graft_dsl.python.references import Reference
 from graft_dsl.python.runtime import get_runtime
-from graft_dsl.python.steps import Planned, PlannedScope
+from graft_dsl.python.steps import Planned, PlannedScope, typed_runtime
 
 R = TypeVar("R")
 _OMITTED: Any = object()
@@ -22,7 +22,7 @@ _OMITTED: Any = object()
 
 def _async_step(verb: Callable[..., Planned[Any]], name: str, payload: Any, keys: dict[str, Any]) -> Planned[Any]:
     """Return the awaitable for a step of an async flow. Type checkers see it as a `Planned`."""
-    return cast("Planned[Any]", get_runtime().call_builtin(verb, name, payload, keys))
+    return cast("Planned[Any]", typed_runtime().call_builtin(verb, name, payload, keys))
 
 
 def _step(kind: str, verb: str, first: Any, second: Any, keys: dict[str, Any]) -> Planned[Any]:

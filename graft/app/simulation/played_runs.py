@@ -28,8 +28,8 @@ from msgspec.structs import replace
 from graft.app.analysis.suggestions import closest
 from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
 from graft.async_flows.exceptions import StepFailed, from_record
-from graft.async_flows.flow_values import restore_flow_result
 from graft.async_flows.scopes import to_seconds
+from graft.async_flows.values.flow_values import restore_flow_result
 from graft.engine import Applied
 from graft.engine.commands import AnswerWait
 from graft.engine.driver.state.answers import check_signal, form_answer

@@ -279,7 +279,7 @@ class Assigner:
         return block
 
     def with_plan(self, assignment: Assignment, outcome: Outcome) -> Outcome:
-        """Compile the nodes that an outcome adds. Return a failed outcome if they are invalid."""
+        """Compile the nodes that an outcome adds, or validate its activation. Return a failed outcome if invalid."""
         run, scope, _ = assignment.key
         if outcome.adds is None or (run, scope) not in self._engine.state.scopes:
             return replace(outcome, adds=None)  # the run has finished and will reject the result

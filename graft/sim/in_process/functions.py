@@ -16,8 +16,8 @@ import msgspec
 from attrs import frozen
 from msgspec.structs import replace
 
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, store_exception
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
 from graft.errors import UsageError
 from graft.ids import StepKey

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from attrs import Factory, define
 
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.pending import describe_call
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
 from graft.async_flows.specs import StepSpec
 from graft.async_flows.templates import template_of

@@ -20,10 +20,10 @@ import msgspec
 import trio
 
 from graft.async_flows import interpreter
-from graft.async_flows.conversions import CoroutineOutdated
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
+from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.errors import StorageError
 from graft.plan import ErrorRecord
 from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encode_activation, is_function

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from graft.async_flows.conversions import CoroutineOutdated
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.execution import Execution
-from graft.async_flows.flow_values import flow_of, restore_defaults
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
 from graft.async_flows.services import Services
 from graft.async_flows.specs import Closure, StepSpec
+from graft.async_flows.values.conversions import CoroutineOutdated
+from graft.async_flows.values.flow_values import flow_of, restore_defaults
 from graft.errors import UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.calls import Activation, JournalPage
@@ -183,7 +183,8 @@ class FlowHost(Services):
         except ArgumentProblem as problem:
             first, *others = map(str, problem.args)
             raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-        return bound | restore_defaults(self._flow, params, decoder)
+        bound |= restore_defaults(self._flow, params, decoder)
+        return {name: decoder.stabilize(value) for name, value in bound.items()}
 
     def secret_param(self, value: object) -> str | None:
         if type(value) is not str:

@@ -5,17 +5,20 @@ A replay has *diverged* in two cases:
 * The journal has something that the function has not done: a call, or a cancellation. That shows when the entry is
   read, because the event that caused it precedes it, and the loop has been run until idle since.
 * The function has done something that the journal lacks, in response to an event that an earlier activation has already
-  handled. That shows only at the end of the journal, since the entry could still follow.
+  handled. That shows only at the end of the journal, since the entry could still follow. After a retry it is expected.
 
-Nothing is recorded for a replay that has diverged, and the engine parks the function.
+A recorded call also fails to match if JSON that the flow has received now stands for another enum member or field
+(`graft.async_flows.values.converted_names`).
+
+Nothing is recorded for a replay that has diverged. `graft.engine.calls.settle` then parks the function, or fails it.
 """
 
 from __future__ import annotations
 
-from graft.async_flows import divergence
-from graft.async_flows.divergence import Diverged
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
+from graft.async_flows.replay import divergence
+from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.step_loop import StepLoop
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry

@@ -1,6 +1,7 @@
 """The stored form of exceptions that histories of version 0 read: a tree of causes and members of groups.
 
-It loses more than a graph does (`graft.async_flows.exception_graphs`), but those histories must replay as they ran.
+It loses more than a graph does (`graft.async_flows.values.exception_graphs`), but those histories must replay as they
+ran.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.async_flows.exception_graphs import OWN_PREFIX
-from graft.async_flows.unrecorded import Unrecorded
+from graft.async_flows.values.exception_graphs import OWN_PREFIX
+from graft.async_flows.values.unrecorded import Unrecorded
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.classes import class_reference
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.async_flows.unrecorded import Unrecorded
+from graft.async_flows.values.unrecorded import Unrecorded
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.tags import Body, make_tag, wrap
 from graft.values import CodecError, Decoder, Encoder

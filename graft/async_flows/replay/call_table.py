@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from graft.async_flows.matching import UnrecordedCalls
 from graft.async_flows.pending import LoopTimer, PendingCall, StepCall
+from graft.async_flows.replay.matching import UnrecordedCalls
 from graft.plan.calls import Call
 
 
