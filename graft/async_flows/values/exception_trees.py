@@ -51,7 +51,8 @@ def _store(error: BaseException, encoder: Encoder, depth: int) -> _Stored:
     stored = _Stored([class_reference(base) for base in cls.__mro__ if issubclass(base, BaseException)], [])
     factory, args, fields = _parts(error)
     try:
-        stored.factory, stored.args = factory, list(map(exact, args))
+        stored.args = list(map(exact, args))
+        stored.factory = factory
     except Exception:  # a user's codec may raise anything
         with suppress(Exception):
             stored.args = [str(error)[:MAX_FIELD_BYTES].encode(errors="backslashreplace").decode()]
@@ -100,7 +101,8 @@ def rebuild_tree(stored: Any, decoder: Decoder) -> Exception | None:
 
 
 def _rebuild(stored: _Stored, decoder: Decoder) -> BaseException:
-    cls, args = _first_class(stored.classes, decoder.find_class), decoder.decode(stored.args)
+    cls = _first_class(stored.classes, decoder.find_class)
+    args = decoder.decode(stored.args)
     try:
         if stored.factory and class_reference(cls) == stored.classes[0]:
             error: BaseException = getattr(cls, stored.factory)(*args)
