@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
-from importlib import import_module
-from typing import Any, Never, NoReturn, Protocol, TypeVar
+from typing import Any, Never, NoReturn, Protocol, TypeVar, cast
+
+from graft.runtime_loader import load_runtime
 
 # `Task`, `FlowFunction`, `FlowFile` and `Planned`. They are parameters, as `steps`, which defines them, imports this.
 TaskT_contra = TypeVar("TaskT_contra", contravariant=True)
@@ -69,5 +70,4 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
 @cache
 def get_runtime() -> Runtime[Never, Never, Never, Never]:
     """Return the runtime, for the operations that take no task or flow. `steps` has it with their types."""
-    runtime: Runtime[Never, Never, Never, Never] = import_module("graft.flow_runtime").GraftRuntime()
-    return runtime
+    return cast("Runtime[Never, Never, Never, Never]", load_runtime())
