@@ -288,7 +288,7 @@ async def test_the_fields_that_are_set_have_the_same_order_in_every_process(loca
 async def jittered(is_asyncio: bool):
     async def branch(name):
         await echo(name)
-        await (asyncio.sleep if is_asyncio else sleep)(random.choice([10, 20, 30] if is_asyncio else [0, 10]))
+        await (asyncio.sleep if is_asyncio else sleep)(random.choice([1, 2, 3] if is_asyncio else [0, 1]))
         return await echo((name, graft.now()))
 
     return await asyncio.gather(*map(branch, "abcdef"))

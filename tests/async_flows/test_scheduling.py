@@ -83,7 +83,7 @@ async def overtaken(outer: str, inner: str, inner_seconds: int, outer_seconds: i
         return "deadline"
 
 
-@pytest.mark.parametrize(("inner_seconds", "outer_seconds"), [(10, 11), (11, 10)], ids=["inner", "outer"])
+@pytest.mark.parametrize(("inner_seconds", "outer_seconds"), [(1, 2), (2, 1)], ids=["inner", "outer"])
 @pytest.mark.parametrize(
     ("outer", "inner"),
     [("graft", "asyncio"), ("graft", "anyio"), ("graft", "graft"), ("asyncio", "asyncio"), ("asyncio", "graft")],
@@ -98,7 +98,7 @@ async def test_a_deadline_that_passes_while_a_step_stops_skips_the_timeout_handl
 
 @pytest.mark.parametrize(("outer", "inner"), [("asyncio", "anyio"), ("anyio", "asyncio"), ("anyio", "graft")])
 async def test_no_fallback_starts_after_the_deadline_of_another_library(local, outer, inner):
-    assert await local.run(overtaken, outer=outer, inner=inner, inner_seconds=10, outer_seconds=11) == "deadline"
+    assert await local.run(overtaken, outer=outer, inner=inner, inner_seconds=1, outer_seconds=2) == "deadline"
     assert "fallback" not in probe.calls
 
 
