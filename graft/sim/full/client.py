@@ -19,7 +19,7 @@ from graft.errors import GraftError, UnknownRun, Unreachable
 from graft.service.grpc_adapter import workflow_handlers
 from graft.service.local import LocalService
 from graft.sim.patches import Replacement
-from graft.statuses import FINAL
+from graft.statuses import FINAL, RESTARTED
 from graft.transport.calls import anonymous_caller
 from graft.transport.methods import METHODS
 from graft.transport.statuses import decode_error, encode_error
@@ -144,6 +144,11 @@ async def watch_run(members: Mapping[str, ServerProcess], run_id: str) -> None:
 
         await _retry(watch)
         history = await _retry(partial(client.events, run_id))
+        if any(event.reason == RESTARTED for event in seen):
+            # The events from before a restart may have expired since they were watched.
+            stored = {event.seq for event in history}
+            last_restart = max(event.seq for event in seen if event.reason == RESTARTED)
+            seen = [event for event in seen if event.seq in stored or event.seq > last_restart]
         assert list(history[: len(seen)]) == seen, "the watched events differ from the run's history"
         status = (await _retry(partial(client.summary, run_id))).status
         assert status in FINAL, f"the watch finished while the run is {status}"
