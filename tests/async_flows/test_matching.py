@@ -107,22 +107,22 @@ def complete(messages):
 
 
 @flow
-async def chat(opening: Message):
-    messages = [opening]
+async def chat():
+    messages = []
     for _ in range(2):
         messages += await complete(messages)
     await signal("go")
-    return [message.text for message in messages]
+    return [message.text for message in messages], hasattr(messages[1], "refusal")
 
 
-async def test_results_and_params_match_after_a_library_has_added_a_field(local, monkeypatch):
-    await local.start(chat, opening={"text": "hi"})
+async def test_results_match_after_a_library_has_added_a_field(local, monkeypatch):
+    await local.start(chat)
     await local.reach("go")
     newer = pydantic.create_model("Message", text=str, refusal=(str | None, None), __module__=__name__)
     monkeypatch.setattr(sys.modules[__name__], "Message", newer)
     await local.crash()
     await local.runs.signal("r", "go")
-    assert await local.result() == ["hi", "reply 1", "reply 2"]
+    assert await local.result() == (["reply 0", "reply 1"], True)
 
 
 # Typed messages
