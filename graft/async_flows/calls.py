@@ -1,4 +1,4 @@
-"""What calling a task, a flow or a function like `shell` does inside an async flow.
+"""Calls of tasks, flows and functions like `shell` inside an async flow.
 
 The language passes such calls here through `graft.flow_runtime`. Each function describes the step, and returns the
 awaitable that starts it (`steps`).

@@ -84,7 +84,7 @@ class Interruption(NamedTuple):
 
 
 class Surroundings(NamedTuple):
-    """What could still cancel a task from outside a timeout block, when the block's deadline was set."""
+    """The sources of cancellation outside a timeout block, as they were when its deadline was set."""
 
     # The numbers of the enclosing cancel scopes that were not cancelled yet.
     scopes: frozenset[int]

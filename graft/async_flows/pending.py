@@ -47,7 +47,7 @@ class Delay:
 
 @define(eq=False, kw_only=True)
 class BaseCall:
-    """What all pending calls have."""
+    """The fields that all pending calls share."""
 
     # The line of user code that has made it.
     line: str

@@ -1,4 +1,4 @@
-"""What an activation reports to the engine: all that the function has done and that the journal does not have yet.
+"""An activation's report to the engine: the function's actions that the journal does not have yet.
 
 The worker sends `Report.activation` as the `adds` of the attempt's outcome (`graft.worker.kinds.async_flows`), and
 `graft.engine.calls.settle` records it.

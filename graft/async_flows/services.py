@@ -1,4 +1,4 @@
-"""What an async flow needs from the process that runs it. `graft.worker.python.flow_host.FlowHost` provides it."""
+"""The interface from an async flow to its process, implemented by `graft.worker.python.flow_host.FlowHost`."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ class BuiltIn(NamedTuple):
 
 
 Target = Task[..., Any] | FlowFunction | FlowFile | BuiltIn
-"""What a step calls."""
+"""The task, flow or built-in step that a step calls."""
 
 
 class Closure(NamedTuple):

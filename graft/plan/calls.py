@@ -229,7 +229,7 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an activation did. It travels as JSON, in the `adds` of the outcome and then of `AttemptSettled`.
+    """The result of an activation. It travels as JSON, in the `adds` of the outcome and then of `AttemptSettled`.
 
     If the outcome is `suspended`, the function awaits its calls. Any other is that of the function itself. On the other
     side of the log, `graft.engine.calls.settle` decodes and records it.
@@ -267,7 +267,7 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
-    """What a wait needs to continue after a signal of the wrong type (`graft.async_flows.signals`)."""
+    """The data that a wait needs to continue after a signal of the wrong type (`graft.async_flows.signals`)."""
 
     # The reason why the payload does not match the plan's type. It is empty if the payload matches.
     mismatch: str
@@ -276,7 +276,7 @@ class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CallDetails(msgspec.Struct, frozen=True, array_like=True):
-    """What a recorded call was given, from which a replay that has diverged describes the difference."""
+    """A recorded call's arguments and template, from which a diverged replay describes the difference."""
 
     # The stored values of its arguments, by name.
     arguments: dict[str, Any]

@@ -1,4 +1,4 @@
-"""Which calls a replay recognizes, and what it reports about one that it does not."""
+"""Matching of calls on replay, and the errors for calls that do not match."""
 
 import asyncio
 import dataclasses

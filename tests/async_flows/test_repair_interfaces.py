@@ -36,7 +36,7 @@ def note(text):
 
 @task
 def migrate():
-    Path("mended").stat()
+    Path("fixed").stat()
 
 @task
 def key(ctx):
@@ -85,7 +85,7 @@ def notes():
 
 
 def mend_the_code():
-    Path("repaired.py").write_text(FLOWS.replace('Path("mended").stat()', "pass"))
+    Path("repaired.py").write_text(FLOWS.replace('Path("fixed").stat()', "pass"))
 
 
 async def start(api, name, *run_ids):
@@ -153,7 +153,7 @@ def test_the_commands_force_a_retry_or_an_upgrade(graft):
 @pytest.mark.release
 def test_the_preview_lists_the_later_steps_that_are_kept(graft):
     assert graft("run", "repaired.py:newsletter", "--id", "r").code == 1
-    Path("mended").touch()
+    Path("fixed").touch()
     retried = graft("retry", "r")
     assert "keeps, if called again with equal arguments: note\n" in retried.err
     assert (retried.code, notes()) == (0, ["bo"])

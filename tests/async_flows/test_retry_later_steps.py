@@ -1,4 +1,4 @@
-"""What a retry does with the steps that followed the failure: it keeps them, unless they were cleanup."""
+"""A retry keeps the steps that followed the failure, unless they were cleanup."""
 
 import asyncio
 from contextlib import asynccontextmanager

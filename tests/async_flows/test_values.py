@@ -1,4 +1,4 @@
-"""What a task returns or raises reaches its flow unchanged, and is the same after a restart and an upgrade."""
+"""A task's result or exception reaches its flow unchanged, and is the same after a restart and an upgrade."""
 
 import asyncio
 import json

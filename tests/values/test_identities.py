@@ -1,4 +1,4 @@
-"""What identifies a stored value besides its content: its class, and for a flow, the order of its sets."""
+"""The identity of a stored value besides its content: its class, and for a flow, the order of its sets."""
 
 import copy
 import dataclasses

@@ -41,7 +41,7 @@ _OVERFLOW: Final = "more files were opened than `fs.inotify.max_queued_events` a
 _TOO_LARGE: Final = f"the project has more than {MAX_DIRECTORIES:,} directories or {MAX_ENTRIES:,} files"
 
 Use = Literal["opened", "read", "written", "reopened"]
-"""What has happened to a file. It is `read` if something may have seen its content from before a write."""
+"""The state of a file. It is `read` if something may have seen its content from before a write."""
 
 _NEXT_USE: Final[dict[tuple[Use | None, int], Use]] = {
     (None, inotify.OPEN): "opened",
@@ -56,7 +56,7 @@ _NEXT_USE: Final[dict[tuple[Use | None, int], Use]] = {
 
 @define(eq=False)
 class Recording:
-    """What happened under some directories between `start_recording` and `stop_recording`. Paths are real ones.
+    """The file events in some directories between `start_recording` and `stop_recording`. Paths are resolved.
 
     Attributes:
         files: The use of each file that was opened or replaced.
