@@ -1,0 +1,88 @@
+"""The names by which runs and members refer to an app, whose own processes (its *workers*) run its steps.
+
+The base of an app's run is `app:NAME/RELEASE` instead of a directory or a bundle. Like any base, it is passed on to
+schedules, triggers, hooks and deployments. A member offers the capacity of its attached workers as slots, with two
+kinds per release: flow functions have their own, so that long tasks cannot starve them.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from graft.errors import UsageError
+
+APPS_SINCE: Final = 13
+"""The first cluster version that supports apps."""
+
+APP_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
+RELEASE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]{0,127}")
+SCHEME: Final = "app:"
+
+APP_SLOT: Final = "&"
+"""The first character of the slot kinds of apps."""
+_FUNCTIONS: Final = ":flows"
+
+# The error types with which an attempt on a worker can end, in addition to `lost_member` for a worker that vanished.
+NO_WORKER: Final = "no_worker"
+"""A lost attempt that no worker has started. It had no effect, and does not count against `max_lost`."""
+WORKER_LEFT: Final = "worker_left"
+"""A lost attempt that a leaving worker has cancelled. It may have had its effect, and does not count either."""
+REPLAY: Final = "replay"
+"""A failed attempt that the release cannot continue: it lacks the target, or does not match the history."""
+
+
+class AppRelease(NamedTuple):
+    """A release of an app. `app` is unqualified in a base, and a stored name in a slot kind."""
+
+    app: str
+    release: str
+
+
+def check_app_name(name: object) -> None:
+    """Raise UsageError unless `name` is valid for an app."""
+    if not isinstance(name, str) or not APP_NAME.fullmatch(name):
+        hint = "use a letter followed by up to 62 letters, digits, `_` or `-`"
+        raise UsageError(f"{name!r:.80} is not a valid name for an app", hint=hint)
+
+
+def check_release(release: object) -> None:
+    """Raise UsageError unless `release` is a valid name for a release."""
+    if not isinstance(release, str) or not RELEASE_NAME.fullmatch(release):
+        hint = "use a build id of 1 to 128 letters, digits, `.`, `_`, `+` or `-`, starting with a letter or a digit"
+        raise UsageError(f"{release!r:.80} is not a valid name for a release", hint=hint)
+
+
+def app_base(app: str, release: str) -> str:
+    """Return the base of the runs that belong to a release."""
+    return f"{SCHEME}{app}/{release}"
+
+
+@lru_cache(maxsize=1024)
+def split_app_base(base: str) -> AppRelease | None:
+    """Return the release that a base names, or None if it is not that of an app."""
+    if not base.startswith(SCHEME):
+        return None
+    app, _, release = base.removeprefix(SCHEME).partition("/")
+    if not (APP_NAME.fullmatch(app) and RELEASE_NAME.fullmatch(release)):
+        return None
+    return AppRelease(app, release)
+
+
+def release_key(stored_app: str, release: str) -> str:
+    """Return the stored name of a release."""
+    return f"{stored_app}@{release}"
+
+
+def slot_kind(stored_app: str, release: str, *, is_function: bool) -> str:
+    """Return the kind of slot that a release's flow functions, or its other steps, occupy."""
+    return APP_SLOT + release_key(stored_app, release) + (_FUNCTIONS if is_function else "")
+
+
+def split_slot_kind(kind: str) -> AppRelease | None:
+    """Return the release whose workers provide a kind of slot, or None if the member itself does."""
+    if not kind.startswith(APP_SLOT):
+        return None
+    app, _, release = kind.removeprefix(APP_SLOT).removesuffix(_FUNCTIONS).partition("@")
+    return AppRelease(app, release)
