@@ -74,3 +74,19 @@ class MemberEnvironment:
     @property
     def member(self) -> str:
         return self.founding.member
+
+
+@frozen
+class AttachedWorker:
+    """A worker of an app that is connected to this member. `hostname` and `pid` are as the worker reports them."""
+
+    namespace: str
+    app: str
+    release: str
+    hostname: str
+    pid: int
+    identity: str  # the name in its certificate, or its user on a local socket
+    since: int  # wall ms
+    running: int  # attempts, including flow functions
+    capacity: int  # its `max_steps`
+    is_leaving: bool

@@ -33,7 +33,7 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.attempts import JobRunner
 from graft.engine.driver.blob_owners import BlobOwners
-from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
+from graft.engine.driver.environment import MAX_RESULT_BYTES, AttachedWorker, Capacity, MemberEnvironment
 from graft.engine.driver.large_decisions import LargeDecisions
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
@@ -244,6 +244,7 @@ class Host:
         self.snapshots_installed = 0
         self.namespace_variables: dict[str, Mapping[str, str]] = {}  # the secrets that an operator has configured
         self.job_runner: JobRunner | None = None
+        self.attached_workers: Callable[[], Sequence[AttachedWorker]] = tuple  # the workers of apps on this member
         self._worker: AttemptRunner | None = None
         self._slots: int | None = None  # the limit last sent to the worker
         self._result_size = 1  # size of the latest result

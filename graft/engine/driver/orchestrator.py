@@ -110,6 +110,7 @@ class Orchestrator:
         self.member, self.capacity, self._store = environment.member, capacity, environment.store
         self.host_failure = ""  # why this member cannot run steps
         self.is_withdrawn = False  # its disk is too full for steps (`graft.service.maintenance.store_space`)
+        self.app_slots: tuple[tuple[str, int], ...] = ()  # the capacity of the attached workers of apps
         self.engine = Engine(strict=strict)
         self.view = StateView(environment.store, overlay)
         self.values = Values(self.engine, self.view)
@@ -195,10 +196,11 @@ class Orchestrator:
         """Build this member's registration for a cluster of the given version."""
         capacity = self.capacity
         cannot_report_failure = self.host_failure and version < RegisterMember.field_versions["host_failure"]
+        own_slots = (("*", 0),) if self.is_withdrawn or cannot_report_failure else capacity.slots
         return RegisterMember(
             self.member,
             self.attempts.incarnation,
-            (("*", 0),) if self.is_withdrawn or cannot_report_failure else capacity.slots,
+            own_slots if self.is_withdrawn else (*own_slots, *self.app_slots),
             capacity.address,
             tuple(sorted(capacity.labels.items())),
             capacity.node_types,

@@ -1,0 +1,1 @@
+"""Apps, whose own processes run their flows and tasks."""
