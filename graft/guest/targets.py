@@ -1,0 +1,212 @@
+"""The names under which an app's functions are stored in plans, and their lookup in this process.
+
+A name must mean the same function in every process of a release, whatever each has run so far. So it depends only on
+the program, and there is no registry of the functions that have been seen:
+
+=========================================  =====================================================================
+`__app__:order`                            A flow of the app, by its name, so that it can move to another module
+`__app__:order.validators.cart`            The validator of one of its params
+`shop.tasks:charge`                        What a module has under that name, which may also be `__main__`
+`test_shop:test_order.locals.charge`       A nested function that the app's flows refer to through their closures
+=========================================  =====================================================================
+
+Modules are imported as the program itself would import them. Unlike `graft.usercode.importer`, this changes neither
+`sys.path` nor `sys.modules`.
+"""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property, partial
+from types import FunctionType
+from typing import Any, Final
+
+from graft.errors import UsageError
+from graft.guest.refusals import with_attached
+from graft.plan import Node
+from graft.plan.actions import PythonAction
+from graft.usercode.functions import PythonFunction, inspect_function
+from graft.usercode.importer import TargetProblem, split_target
+from graft.usercode.param_validators import ParamValidator
+from graft_dsl.python.methods import is_bound_method, method_refusal
+from graft_dsl.python.options import Configured
+from graft_dsl.python.steps import FlowFunction, Task
+
+APP_MODULE: Final = "__app__"
+_VALIDATORS: Final = ".validators."
+_LOCALS: Final = "locals"
+_MISSING: Final = object()
+
+
+class Targets:
+    """The functions of an app, given its flows by name. Any thread may use it."""
+
+    def __init__(self, flows: Mapping[str, FlowFunction]) -> None:
+        self._flows = {re.sub(r"\W|^(?=\d)", "_", name): flow for name, flow in flows.items()}
+
+        # The object that each target named when it was last looked up, and the result of inspecting it.
+        self._inspected: dict[str, tuple[object, PythonFunction]] = {}
+
+    def target_of(self, task: Callable[..., Any]) -> str:
+        """Return the target of a task, a flow, a validator or a plain function. Raises UsageError if it has none."""
+        if isinstance(task, ParamValidator):
+            return self._validator_target(task)
+        function = _function_of(task)
+        for name, flow in self._flows.items():
+            if flow.function is function:
+                return f"{APP_MODULE}:{name}"
+        if is_bound_method(function):
+            problem, hint = method_refusal(function)
+            raise UsageError(problem, hint=hint)
+        return _global_target(function, self._flows) or self._nested_target(function)
+
+    def resolve(self, target: str) -> PythonFunction:
+        """Return what a target names now, so that a patch applies. Raises TargetProblem, also if an import fails."""
+        found = self._find(target)
+        known = self._inspected.get(target)
+        if known is None or known[0] is not found:
+            known = (found, inspect_function(target, found))
+            self._inspected[target] = known
+        return known[1]
+
+    def check_node(self, node: Node) -> None:
+        """Resolve the targets of a node, its check and its undo, and call none of them. Raises TargetProblem."""
+        for part in with_attached(node):
+            if isinstance(part.action, PythonAction) and part.action.role != "inline":
+                self.resolve(part.action.target)
+
+    def _validator_target(self, validator: ParamValidator) -> str:
+        owner, _, param = validator.__qualname__.rpartition(_VALIDATORS)
+        nested = (found for candidates in self._nested.values() for found in candidates)
+        for flow in (*self._flows.values(), *nested, _attribute(sys.modules.get(validator.__module__), owner)):
+            if isinstance(flow, FlowFunction) and getattr(flow.validators, param, None) is validator:
+                return self.target_of(flow) + _VALIDATORS + param
+        raise _unnamed(owner)
+
+    def _nested_target(self, function: Callable[..., Any]) -> str:
+        target = _nested_name(function)
+        candidates = self._nested.get(target, [])
+        if not any(_function_of(candidate) is function for candidate in candidates):
+            raise _unnamed(function.__qualname__)
+        if len(candidates) > 1:
+            hint = "workers find tasks by name: assign each to a variable of its module, or set its `__qualname__`"
+            raise UsageError(f"several functions are named `{function.__qualname__}`", hint=hint)
+        return target
+
+    @cached_property
+    def _nested(self) -> dict[str, list[Any]]:
+        """The tasks, flows and functions that the app's flows reach through closures and options, by their names."""
+        found: dict[str, list[Any]] = {}
+        visited: dict[int, object] = {}
+        pending: list[object] = list(self._flows.values())
+        while pending:
+            value = pending.pop()
+            if id(value) in visited:
+                continue
+            visited[id(value)] = value
+            pending += _references(value)
+            if isinstance(value, (Task, FlowFunction, FunctionType)):
+                candidates = found.setdefault(_nested_name(value), [])
+                if not any(_function_of(candidate) is _function_of(value) for candidate in candidates):
+                    candidates.append(value)
+        return found
+
+    def _find(self, target: str) -> Any:
+        module, name = split_target(target)
+        owner, _, param = name.partition(_VALIDATORS)
+        if module == APP_MODULE:
+            found = self._flows.get(owner, _MISSING)
+        elif _LOCALS in owner.split("."):
+            candidates = self._nested.get(f"{module}:{owner}", [])
+            found = candidates[0] if len(candidates) == 1 else _MISSING
+        else:
+            found = _attribute(_import(module, target), owner)
+        if param and isinstance(found, FlowFunction):
+            # A release that has dropped a param, or its annotation, accepts any value for it.
+            return getattr(found.validators, param, None) or _accepting_validator(module, name)
+        if found is _MISSING or param:
+            missing = f"flow `{owner}`" if module == APP_MODULE else f"function `{owner}` in `{module}`"
+            raise TargetProblem(f"this release has no {missing}", type="python.AttributeError")
+        return found
+
+
+def _accepting_validator(module: str, name: str) -> ParamValidator:
+    return ParamValidator(module, name, Any, inspect.Parameter.empty)
+
+
+def _unnamed(name: str) -> UsageError:
+    hint = "define it with `def` at module level, or next to a flow that refers to it by name"
+    return UsageError(f"other workers could not find `{name}` by its name", hint=hint)
+
+
+def _function_of(task: Any) -> Any:
+    if isinstance(task, FlowFunction):
+        return task.function
+    return getattr(task, "__graft_function__", task)
+
+
+def _module_name(name: str) -> str:
+    """Return the name of a module in all processes. `multiprocessing` renames the main one in its children."""
+    return "__main__" if name == "__mp_main__" else name
+
+
+def _attribute(owner: object, path: str) -> Any:
+    for name in path.split("."):
+        owner = getattr(owner, name, _MISSING)
+    return owner
+
+
+def _global_target(function: Callable[..., Any], flows: Mapping[str, FlowFunction]) -> str | None:
+    """Return the function's own name, or else that of a variable that holds it in its module or a flow's."""
+    named = _attribute(sys.modules.get(function.__module__), function.__qualname__)
+    if _function_of(named) == function:  # a class method is a new object each time
+        return f"{_module_name(function.__module__)}:{function.__qualname__}"
+    for module in (function.__module__, *sorted({flow.function.__module__ for flow in flows.values()})):
+        for name, value in list(getattr(sys.modules.get(module), "__dict__", {}).items()):
+            # `isinstance` would evaluate a lazy proxy, such as Django's settings.
+            if value is function or (issubclass(type(value), (Task, FlowFunction)) and value.function is function):
+                return f"{_module_name(module)}:{name}"
+    return None
+
+
+def _nested_name(function: Any) -> str:
+    name = function.__qualname__.replace("<lambda>", "lambda_").replace("<locals>", _LOCALS)
+    if _LOCALS not in name.split("."):
+        name = f"{_LOCALS}.{name}"
+    return f"{_module_name(function.__module__)}:{name}"
+
+
+def _references(value: object) -> Iterator[object]:
+    """Yield the values through which an object can lead to a nested function."""
+    if isinstance(value, (Task, FlowFunction)):
+        yield from value.options().values()
+        yield from _captured(inspect.unwrap(value.function))
+    elif isinstance(value, FunctionType):
+        yield from _captured(inspect.unwrap(value))
+    elif isinstance(value, Configured):
+        yield from vars(value).values()
+    elif isinstance(value, partial):
+        yield from (value.func, *value.args, *value.keywords.values())
+    elif isinstance(value, dict):
+        yield from list(value.values())
+    elif isinstance(value, (list, tuple)):
+        yield from value
+
+
+def _captured(function: object) -> Iterator[object]:
+    for cell in getattr(function, "__closure__", None) or ():
+        with suppress(ValueError):  # the variable is not bound
+            yield cell.cell_contents
+
+
+def _import(module: str, target: str) -> object:
+    try:
+        return importlib.import_module(module)
+    except (Exception, SystemExit) as error:
+        problem = f"this release cannot import `{module}` (required by `{target}`): {type(error).__name__}: {error}"
+        raise TargetProblem(problem, type=f"python.{type(error).__name__}") from error
