@@ -21,6 +21,7 @@ from attrs import frozen
 
 from graft.errors import UsageError
 from graft.plan import Plan
+from graft.plan.apps import split_app_base
 from graft.plan.artifacts import HASH, stored_file
 from graft.plan.quantities import render_size
 
@@ -150,10 +151,15 @@ def split_base(base: str) -> tuple[str, str] | None:
     return (bundle, subdirectory) if HASH.fullmatch(bundle) else None
 
 
+def is_directory_base(base: str) -> bool:
+    """Return whether `base` is a path, as opposed to a bundle or the release of an app."""
+    return split_base(base) is None and split_app_base(base) is None
+
+
 def absolute_base(base: Path | str) -> str:
-    """Make `base` absolute, unless it refers to a bundle. Raises UsageError."""
+    """Make `base` absolute, unless it refers to a bundle or an app. Raises UsageError."""
     text = str(base)
-    is_absolute = text.startswith("/") or split_base(text) is not None
+    is_absolute = text.startswith("/") or not is_directory_base(text)
     return _join("" if is_absolute else os.getcwd(), text)
 
 

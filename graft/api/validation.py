@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -14,6 +15,8 @@ from graft.errors import ExpressionError, InvalidParams, PlanError, UsageError
 from graft.expressions import compile_tree, evaluate
 from graft.ids import RUN_ID
 from graft.plan import Param, Plan
+from graft.plan.apps import SCHEME as APP_SCHEME
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, check_names
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
@@ -38,7 +41,19 @@ def validate_base(base: str) -> str:
         raise UsageError(f"{base[:80]!r} is not a valid flow directory", hint=hint)
     if (parts := split_base(base)) and os.pardir in parts[1].split("/"):
         raise UsageError(f"{base[:80]!r} points outside the bundle")
+    if base.startswith(APP_SCHEME) and split_app_base(base) is None:
+        hint = "write `app:NAME/RELEASE`, or an absolute path for a directory with this name"
+        raise UsageError(f"{base[:80]!r} does not name a release of an app", hint=hint)
     return base
+
+
+def refuse_app_base(base: Path | str) -> None:
+    """Raise UsageError for the base of an app, whose flows and schedules only its workers may register."""
+    if (release := split_app_base(str(base))) is not None:
+        raise UsageError(
+            f"the flows and schedules of the app {release.app} cannot be deployed or declared directly",
+            hint="start a worker of the app, which registers them",
+        )
 
 
 def read_json(data: bytes, description: str, *, wrappers: int = 0, spilled: bool = False) -> Any:

@@ -21,6 +21,7 @@ from graft.app.flows.pinning import project_modules
 from graft.errors import GraftError
 from graft.plan import plan_hash
 from graft.plan.actions import PythonAction
+from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 
 async def describe_python_changes(source: RunReader, run: RunView) -> list[str]:
     """Return a notice if a retry would not use the current flow. A bundle is compared with the working directory."""
+    if split_app_base(run.flow_base) is not None:
+        return []  # A retry moves the run of an app to the current release.
     actions = (node.action for _, node, _ in walk_nodes(run.plan, run.plan.root))
     targets = {action.target for action in actions if isinstance(action, PythonAction)}
     if any(map(is_by_value, targets)):

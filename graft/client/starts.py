@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -27,6 +28,7 @@ from graft.client.link import is_transient
 from graft.client.streams import first_error
 from graft.errors import GraftError, Rejected, Unreachable, UsageError, too_old
 from graft.plan import Plan, encode
+from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import ASYNC_FLOWS_SINCE
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
@@ -191,7 +193,7 @@ class StartRequests:
         self._plans: dict[int, tuple[Plan, bytes, str]] = {}
         self._sent: set[str] = set()  # hashes of the plans that a member has accepted
         self._stream: StartStream | None = None
-        self._version = 0  # of the cluster, once a message has needed it
+        self._version = 0  # of the cluster, once a start has needed it
         self._acknowledged_at = -math.inf  # when a start last succeeded
 
     def encode_plan(self, plan: Plan) -> tuple[bytes, str]:
@@ -223,10 +225,7 @@ class StartRequests:
 
     async def start(self, calls: ClientCalls, start: Start) -> str:
         """Start a run, and return its id. A plan's first start is a unary call, and later ones share a stream."""
-        if start.message is not None and self._version < ASYNC_FLOWS_SINCE:  # an older member would ignore it
-            self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
-            if self._version < ASYNC_FLOWS_SINCE:
-                raise too_old(self._version, ASYNC_FLOWS_SINCE)
+        await self._check_version(calls, start)
         request = self.request(await upload_start(calls, start) if is_oversized(start) else start)
         request.environment = calls.environment
 
@@ -246,6 +245,16 @@ class StartRequests:
         self._sent.add(request.plan_hash)
         return request.run_id
 
+    async def _check_version(self, calls: ClientCalls, start: Start) -> None:
+        """Raise Rejected if an older member would ignore the message, or take the base of an app for a directory."""
+        since = 0 if start.message is None else ASYNC_FLOWS_SINCE
+        if split_app_base(str(start.base)) is not None:
+            since = APPS_SINCE
+        if self._version < since:
+            self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
+        if self._version < since:
+            raise too_old(self._version, since)
+
     async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> None:
         """Make a unary call. Repeat it if it times out while other starts succeed, since the member is only busy."""
         while True:
@@ -263,16 +272,17 @@ class StartRequests:
             self._stream = StartStream(channel, calls.nursery, calls.seconds)
         return self._stream
 
-    def _bulk_request(self, start: Start) -> pb.StartRequest:
+    async def _bulk_request(self, calls: ClientCalls, start: Start) -> pb.StartRequest:
         if start.message is not None:
             raise UsageError("`start_many` does not deliver messages", hint="use `start_run`")
+        await self._check_version(calls, start)
         return self.request(start)
 
     async def start_many(
         self, calls: ClientCalls, starts: Iterable[Start] | AsyncIterable[Start]
     ) -> AsyncGenerator[Started, None]:
         """Start runs in one stream."""
-        feed = StartQueue(starts, self._bulk_request)
+        feed = StartQueue(starts, partial(self._bulk_request, calls))
         reading = trio.CancelScope()
         calls.nursery.start_soon(_run_in_scope, reading, feed.read)
         try:
@@ -295,7 +305,7 @@ class StartQueue:
     """
 
     def __init__(
-        self, starts: Iterable[Start] | AsyncIterable[Start], request_of: Callable[[Start], pb.StartRequest]
+        self, starts: Iterable[Start] | AsyncIterable[Start], request_of: Callable[[Start], Awaitable[pb.StartRequest]]
     ) -> None:
         self._starts, self._request_of = starts, request_of
         self._pending: dict[str, list[pb.StartRequest]] = {}  # by run id, which may repeat
@@ -311,7 +321,7 @@ class StartQueue:
             try:
                 async with aclosing(_iterate(self._starts)) as starts:
                     async for start in starts:
-                        request = self._request_of(start)
+                        request = await self._request_of(start)
                         await acquire(self._window)
                         await put(self._send, request)
             except Exception as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from graft.api.bundles import absolute_base, split_base
-from graft.api.validation import validate_base, validate_schedules, validate_triggers
+from graft.api.validation import refuse_app_base, validate_base, validate_schedules, validate_triggers
 from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment
 from graft.engine.driver.host import Host
 from graft.engine.effects import Applied
@@ -46,6 +46,7 @@ class DeploymentOperations:
 
     async def deploy(self, request: Deploy, note: str) -> int:
         """Add and activate a version, and return its number."""
+        refuse_app_base(request.base)
         host, plan = self._host, request.plan
         content = absolute_base(request.base), request.source, *_encode_rules(request)
         retention = request.retention.keep, request.retention.age_ms

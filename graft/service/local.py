@@ -20,7 +20,7 @@ from attrs import evolve
 
 from graft.api import operations
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch
-from graft.api.bundles import bundle_base, reads_files, split_base
+from graft.api.bundles import bundle_base, is_directory_base, reads_files
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
@@ -29,6 +29,7 @@ from graft.engine.driver.state.paths import split_item
 from graft.engine.operations.interaction import request_number
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
+from graft.plan.apps import split_app_base
 from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.grants import are_within
@@ -311,13 +312,15 @@ class LocalService(StateReader):
         run_id, plan = self._new_run_id(start.run_id), self._confine(start.plan)
         plan_hash = plan_hash if plan is start.plan else None
         check_nodes(start.plan, [*(split_item(path)[0] for path in start.given), *start.excluded])
+        named = frozenset(start.params)
         params = validate_params(plan, start.params)
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
         await self._accept_base(start.base)
-        await self._check_plan(start.plan, start.base, start.run_id or "")
+        if split_app_base(str(start.base)) is None:  # An app's flow uses none of the members' executors.
+            await self._check_plan(start.plan, start.base, start.run_id or "")
         if self._runs.may_spill and is_oversized(start):
             start = await trio.to_thread.run_sync(spill_start, start, self.bundles.store_value)
-        return self._local(await self._runs.start_run(start, plan_hash, by=self._user))
+        return self._local(await self._runs.start_run(start, plan_hash, by=self._user, named=named))
 
     async def deliver_webhook(self, delivery: Delivery) -> Firing:
         """See `graft.service.triggers.webhooks.deliver`. Await `read_barrier` first."""
@@ -372,7 +375,7 @@ class LocalService(StateReader):
         if not self._runs.is_standalone:
             return
         run = self._runs.run_view(run_id, brief=True)
-        if reads_files(run.plan) and split_base(run.flow_base) is None and not os.path.isdir(run.flow_base):
+        if reads_files(run.plan) and is_directory_base(run.flow_base) and not os.path.isdir(run.flow_base):
             raise RunConflict(
                 f"run {run_id} cannot continue: its flow directory {run.flow_base} no longer exists",
                 hint=f"if the flow was moved, run `graft upgrade {run_id} --to FLOW`",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import secrets
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
@@ -55,8 +55,10 @@ from graft.engine.steps import RESTART
 from graft.errors import ErrorCode, RunConflict, UsageError, too_old, unknown_step
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan import Plan, plan_hash
+from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, REQUEST_PREFIX, choose_keys_hint, is_async, is_function
 from graft.plan.migration import names_of
+from graft.plan.placement import external_executors
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import has_validators, without_validators
@@ -189,12 +191,22 @@ class Runs(RunReader):
         state = self._host.engine.state
         return (state.steps[key] for key in state.blocked)
 
-    async def start_run(self, start: Start, hash: str | None = None, backfill: int = 0, by: str = "") -> str:
+    async def start_run(
+        self,
+        start: Start,
+        hash: str | None = None,
+        backfill: int = 0,
+        by: str = "",
+        *,
+        named: Collection[str] | None = None,
+    ) -> str:
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
 
         Repeating a start returns the existing run. Raises RunConflict if the id belongs to a different one.
         A nonzero `backfill` queues the run until fewer than that many backfill runs of its schedule are active.
+        `named` lists the params that the caller gave, if defaults have been added to those of `start`.
         """
+        self._check_app_start(start)
         hash = self._plans.hash_of(start.plan) if hash is None else hash
         message = start.message and evolve(start.message, id=start.message.id or secrets.token_hex(8))
         first_signal = message and self._first_signal(start.plan, message, by)
@@ -207,7 +219,8 @@ class Runs(RunReader):
             command = replace(command, backfill=backfill, decided=())
         applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
         if applied.refused == EXISTS:
-            self._check_is_duplicate(command, start)
+            if not self._repeats_app_start(command, start, start.params if named is None else named):
+                self._check_is_duplicate(command, start)
             if message is not None:
                 deliver = self.request if message.is_request else self.signal
                 await deliver(command.run_id, message.name, message.data, message.id, by=by)
@@ -220,6 +233,33 @@ class Runs(RunReader):
             for observer in self._host.observers:
                 observer.run_started(command.run_id)
         return command.run_id
+
+    def _check_app_start(self, start: Start) -> None:
+        """Raise Rejected if the cluster is too old for an app's run, or UsageError if its workers could not run it."""
+        if (release := split_app_base(str(start.base))) is None:
+            return
+        if self._host.driver.version < APPS_SINCE:
+            raise too_old(self._host.driver.version, APPS_SINCE)
+        if executors := external_executors(start.plan):
+            raise UsageError(
+                f"the flow {start.plan.name} belongs to the app {release.app}, so it cannot use the executor "
+                f"`{min(executors)}`",
+                hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
+            )
+
+    def _repeats_app_start(self, command: StartRun, start: Start, named: Collection[str]) -> bool:
+        """Return whether the existing run has the same app, flow and `named` params. Its plan may be another."""
+        if (requested := split_app_base(command.base)) is None:
+            return False
+        run = self._run(command.run_id)
+        existing = split_app_base(run.base)
+        if existing is None or existing.app != requested.app or run.name != start.plan.stored_name:
+            return False
+        new = _encoded_params(command.params)
+        # A param that was added after the run started has its default there.
+        defaults = {param.name: param.default for param in start.plan.root.params}
+        old = defaults | _encoded_params(self._view.params(run.no, 0) or b"{}")
+        return all(new[name] == old.get(name) for name in named)
 
     def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
         name = signal_name(plan, message.name, message.data, is_request=message.is_request)
@@ -683,6 +723,12 @@ class Runs(RunReader):
         if rejection is not None and not took_effect:
             code = _rejection_code(rejection)
             raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`", code=code)
+
+
+def _encoded_params(data: bytes) -> dict[str, str]:
+    """Return the canonical JSON of each param in a stored object."""
+    params = msgspec.json.decode(data)
+    return {name: msgspec.json.encode(value, order="sorted").decode() for name, value in params.items()}
 
 
 def _rejection_code(rejection: str) -> str:

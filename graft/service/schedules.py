@@ -10,7 +10,7 @@ import trio
 from graft.api.bundles import absolute_base
 from graft.api.deployments import MAX_BACKFILL_BATCH
 from graft.api.starts import Start
-from graft.api.validation import scheduled_params
+from graft.api.validation import refuse_app_base, scheduled_params
 from graft.calendars import scheduled_times
 from graft.engine.commands import PauseSchedule, RemoveSchedules, SetSchedules
 from graft.engine.driver.host import Host
@@ -39,6 +39,7 @@ class ScheduleOperations:
         retention: RunRetention | None = None,
     ) -> None:
         """Replace all schedules of a flow."""
+        refuse_app_base(base)
         await self._plans.register(plan, retention)
         rules = tuple(map(encode_schedule, schedules))
         command = SetSchedules(plan_hash(plan), absolute_base(base), rules, **self._host.stamp())

@@ -190,7 +190,10 @@ async def test_an_error_of_the_source_is_not_lost_with_the_stream() -> None:
         yield Start(TINY, run_id="r")
         raise ZeroDivisionError
 
-    feed, channel = StartQueue(starts(), StartRequests().request), cast(Any, Answers())
+    async def request_of(start: Start) -> pb.StartRequest:
+        return StartRequests().request(start)
+
+    feed, channel = StartQueue(starts(), request_of), cast(Any, Answers())
     send, receive = trio.open_memory_channel[Started](9)
     async with trio.open_nursery() as nursery, send, receive:
         nursery.start_soon(feed.read)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from graft.api.bundles import is_directory_base
 from graft.errors import GraftError
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.artifacts import below_scratch, files_in
@@ -90,6 +91,8 @@ def _flow_file(view: RunView) -> Path | None:
     """Return the file in the run's directory that defines its flow, or None unless there is exactly one."""
     import tomli
 
+    if not is_directory_base(view.flow_base):
+        return None
     matches = []
     for file in sorted(Path(view.flow_base).glob("*.toml"))[:MAX_FLOWS]:
         try:

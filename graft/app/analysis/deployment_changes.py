@@ -13,6 +13,7 @@ from graft.api.deployments import Deploy, DeploymentView
 from graft.api.protocol import RunReader
 from graft.app.analysis.plan_diff import diff_plans, diff_records
 from graft.errors import UnknownFlow
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule
 from graft.usercode.environments.declarations import BUNDLED
 from graft.usercode.environments.flow_base import base_directory
@@ -57,6 +58,8 @@ async def read_source(reader: RunReader, deployment: DeploymentView, path: str =
     manifest = await read_manifest(reader, content.source or content.base)
     files = {name: file for name, file in manifest.items() if not file.is_directory}
     file = files.get(path or content.source.partition("/")[2])
+    if (release := split_app_base(content.base)) is not None:
+        raise UnknownFlow(f"the code of {content.plan.name} is only on the workers of the app {release.app}")
     if file is None:
         missing = f"file {path[:80]}" if path else "stored flow file"
         raise UnknownFlow(f"version {deployment.number} of {content.plan.name} has no {missing}")
@@ -110,6 +113,8 @@ async def version_changes(
 
 
 def _origin(version: Deploy) -> str:
+    if (release := split_app_base(version.base)) is not None:
+        return f"release {release.release} of the app {release.app}"
     return "bundled" if split_base(version.base) else base_directory(version.base)
 
 

@@ -28,6 +28,7 @@ from graft.app.analysis.reused_types import check_reused_types
 from graft.app.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
+from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.plan.placement import required_anchors
 from graft.plan.validators import validated_params, validator_name
@@ -75,8 +76,9 @@ async def select(
 ) -> Selection:
     """Select the nodes to run and fetch the results to reuse.
 
-    `base` is the flow's directory, and `sees_files` is true if the steps' files are on this machine. Raises UsageError
-    if the node is unknown, no earlier run is suitable, or a reused node has changed and `accept_changed` is false.
+    `base` is the flow's directory or app base, and `sees_files` is true if the steps' files are on this machine. Raises
+    UsageError if the node is unknown, no earlier run is suitable, or a reused node has changed without
+    `accept_changed`.
     """
     path = from_node if from_node is not None else only
     assert path is not None
@@ -111,11 +113,12 @@ async def select(
     redo = nodes_to_redo(earlier, block, undone & required, chosen)
     chosen, required = chosen | redo, required - redo
     warnings: tuple[str, ...] = ()
+    is_app = split_app_base(str(base)) is not None  # Only its workers have its code and files.
     if not accept_changed:
         warnings = await _check_unchanged(
             source, earlier, plan, base, _ordered(block, required if name == path else {*required, name})
         )
-        await check_reused_types(source, earlier, plan, base, required, "--accept-changed")
+        await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
     _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
     succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
     results = {root: await source.output(earlier.run_id, root) for root in succeeded}
@@ -123,7 +126,7 @@ async def select(
         results |= {
             item.path: await source.output(earlier.run_id, item.path) for item in items if item.path not in undone
         }
-    if sees_files and not accept_changed:
+    if sees_files and not (accept_changed or is_app):
         _check_output_files(earlier, plan, base, results, chosen)
     skipped = {root for root in required if steps[root].status == "skipped"}
     excluded = _ordered(block, rest | skipped)
@@ -177,7 +180,12 @@ async def _check_unchanged(
 ) -> tuple[str, ...]:
     """Raise UsageError if a reused node or its files changed. Return warnings for suspected changes."""
     nodes = changed_nodes(earlier.plan, plan, required)
-    changes = await changed_files(source, earlier, base, set(required) - set(nodes))
+    has_app = any(map(split_app_base, (str(base), earlier.flow_base)))
+    if has_app and not nodes:
+        if str(base) == earlier.flow_base:
+            return ()
+        return (f"run {earlier.run_id} used another release, whose code may differ, but its results are reused",)
+    changes = [] if has_app else await changed_files(source, earlier, base, set(required) - set(nodes))
     files = {change.node.partition("/")[0]: change for change in changes if not change.suspicion}
     if not nodes and not files:
         return tuple(

@@ -22,6 +22,7 @@ from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
 from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.namespaces import validate_namespace
+from graft.plan.apps import split_app_base
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -90,6 +91,8 @@ async def check_new_run(reader: RunReader, start: Start, run_id: str, params: di
     """If the run is new, check that `start` is still the current version, and its path params. Raises UsageError."""
     from graft.app.flows.deployments import check_path_params
 
+    if split_app_base(str(start.base)) is not None:
+        return  # The engine gives the run to whichever release is current.
     with suppress(UnknownRun):
         await reader.summary(run_id)
         return
