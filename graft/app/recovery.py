@@ -16,8 +16,8 @@ from graft.app.runs import find_target, resolve_run_id
 from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.formatting import join_names
 from graft.plan import Plan
-from graft.plan.result_use import expected_result, readers
 from graft.plan.undo_blocks import undone_path
+from graft.service.queries.result_use import expected_result, readers
 from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:

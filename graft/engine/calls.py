@@ -59,6 +59,7 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
+from graft.plan.apps import REPLAY
 from graft.plan.calls import HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
     AWAITING,
@@ -203,6 +204,10 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
     """Handle a function that cannot run or replay. It is parked, unless it has done nothing or is being cancelled."""
     error = command.error
     assert error is not None, f"{step} failed without an error"
+    if step.release and scope.status == "running" and (error.type == REPLAY or s.journal_of(scope).calls):
+        # The agenda passes it to `graft.engine.operations.releases.handle_refusal`.
+        s.agenda.append((steps.REFUSED, (step, error)))
+        return
     if scope.status != "running" or not s.journal_of(scope).calls:
         reason = f"{error.type}: {error.title}"
         steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)

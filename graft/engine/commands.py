@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.records import ClusterConfig, fields_decoder
+from graft.engine.records import ClusterConfig, ReleaseFlow, fields_decoder
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -592,6 +592,39 @@ class RemoveDeployment(Command):
     since_version = 11
     flow: str
     revision: int
+
+
+# Apps (`graft.engine.registries.apps`)
+
+
+class RegisterRelease(Command):
+    """Record that a worker of a release has connected. A new release becomes current. Idempotent."""
+
+    tag = 100
+    since_version = 13
+    app: str  # the stored name
+    release: str
+    flows: tuple[ReleaseFlow, ...]  # their plans must be registered
+    note: str = ""  # user
+
+
+class ConfirmEnded(Command):
+    """Record a worker's report that the functions of these `once` attempts have ended. Idempotent."""
+
+    tag = 101
+    since_version = 13
+    app: str  # the stored name; attempts of other runs are ignored
+    attempts: tuple[AttemptId, ...]
+
+
+class MoveRun(Command):
+    """Move an app's unfinished run to the current release. For `generation`, see `CancelRun`."""
+
+    tag = 102
+    since_version = 13
+    run: int
+    generation: int = 0
+    note: str = ""  # user and note
 
 
 # Schedules, triggers and hooks

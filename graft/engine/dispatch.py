@@ -6,7 +6,9 @@ from contextlib import closing
 
 from graft.engine import errors, steps
 from graft.engine.graph import QueueLine
+from graft.engine.operations import releases
 from graft.engine.records import NONE, Run, Step
+from graft.engine.registries import apps
 from graft.engine.scheduler import affinity, fairness, machines, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import Eligibility, Obstacle, find_obstacle, pick
 from graft.engine.state import State
@@ -113,11 +115,18 @@ def _open_lines(s: State) -> tuple[set[int], set[int]]:
 
 
 def _place(s: State, line: QueueLine, key: StepKey) -> None:
-    """Start a step, or strand its whole line if no member can run it."""
+    """Start a step, or strand its whole line if no member can run it. The runs of an app may move instead."""
     choice = s.placement.choice(line.requirements, s.members, s.meta.config)
     if not choice.is_placeable:
         for queued in s.queue.steps_in(line):
-            s.leave_queue(step := s.steps[queued])
+            step = s.steps[queued]
+            if s.line_of(step) != line:
+                continue  # its run has just moved
+            if releases.may_follow(s, s.run_of(step)):
+                releases.move_to_current(s, s.run_of(step))
+                s.queue.index_only()
+                continue
+            s.leave_queue(step)
             if obstacle := _fatal_obstacle(s, step):
                 _give_up(s, step, obstacle)
             else:
@@ -153,6 +162,8 @@ def members_changed(s: State) -> None:
     s.placement.forget_choices()
     s.queue.forget_choices()
     s.zones = {member.id: member.zone for member in s.members.values()}
+    if s.apps and apps.update_workers(s):
+        releases.retry_parked(s)
     for requirements, keys in sorted(s.placement.stranded.items()):
         choice = s.placement.choice(requirements, s.members, s.meta.config)
         for key in sorted(keys):
@@ -160,7 +171,8 @@ def members_changed(s: State) -> None:
             if choice.is_placeable:
                 s.move(step, "queue", PLACEABLE)
                 s.enter_queue(step)
-            elif _fatal_obstacle(s, step):  # it gives up when dispatched, so not while its run is paused
+            elif _fatal_obstacle(s, step) or releases.may_follow(s, s.run_of(step)):
+                # It gives up or moves when it is dispatched, so not while its run is paused.
                 s.placement.discard(requirements, key)
                 s.move(step, "queue")
                 s.enter_queue(step)
@@ -173,13 +185,21 @@ def members_changed(s: State) -> None:
     machines.revalidate(s)
 
 
+def release_offered(s: State) -> None:
+    """Continue the runs that can use a release which has just connected or become current."""
+    members_changed(s)
+    releases.retry_parked(s)
+
+
 def _fatal_obstacle(s: State, step: Step) -> Obstacle | None:
     """Return the affinity obstacle at which an unplaceable step gives up, or None if it waits.
 
     An ordinary step fails only if the obstacle is permanent, so a planned failover fails no run. An undo or a check
     gives up at any obstacle, because it would block the cancellation or resolution that is the user's way out.
     """
-    if step.affinity is None or (obstacle := find_obstacle(step.affinity.required.constraints, s.members)) is None:
+    if step.affinity is None or s.release_name(s.run_of(step)):
+        return None
+    if (obstacle := find_obstacle(step.affinity.required.constraints, s.members)) is None:
         return None
     return obstacle if obstacle.is_permanent or s.graph_of(s.scope_of(step)).role != "body" else None
 

@@ -41,6 +41,7 @@ from graft.engine.commands import (
     ClaimBlobs,
     ClearRun,
     Command,
+    ConfirmEnded,
     ConfirmStopped,
     Decided,
     Decision,
@@ -56,10 +57,12 @@ from graft.engine.commands import (
     ForgetResults,
     JobReport,
     MemberDown,
+    MoveRun,
     PauseRun,
     PauseSchedule,
     RegisterMember,
     RegisterPlan,
+    RegisterRelease,
     ReleaseClaims,
     RemoveDeployment,
     RemoveRuns,
@@ -97,14 +100,16 @@ from graft.engine.operations import (
     key_choice,
     pause,
     pause_start,
+    releases,
     removal,
     reopen,
     upgrade,
 )
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
-from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Run, Scope, Step, digest, id_key
+from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
 from graft.engine.registries import (
+    apps,
     audit,
     cache,
     claims,
@@ -117,6 +122,7 @@ from graft.engine.registries import (
     triggers,
 )
 from graft.engine.registries.cache import Row
+from graft.engine.registries.deployments import NO_PLAN
 from graft.engine.scheduler import admission, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
 from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
@@ -127,7 +133,6 @@ from graft.statuses import DEADLINE, EXPIRED, FINAL, INTERNAL, SLEPT, TOTAL_TIME
 
 MAX_KNOWN_IDS: Final = 4096
 OTHER_GENERATION: Final = "the run has another generation"
-NO_PLAN: Final = "its plan is not registered"
 TICK_MS: Final = 10_000
 TOO_MANY_RUNS: Final = "there are as many live runs as the cluster's configuration allows"
 
@@ -371,6 +376,8 @@ class Engine:
             rejection = TOO_MANY_RUNS
         else:
             rejection = reopen.retry(s, command)
+        if rejection is None and run is not None:
+            releases.move_to_current(s, run)
         if rejection is not None and run is not None and run.status in FINAL:
             s.edit(run)  # mark it dirty, so that the next drain evicts it again
         return rejection
@@ -418,11 +425,28 @@ class Engine:
         return deployments.OWNS_SCHEDULES if is_deployed else schedules.declare(s, command)
 
     def _deploy(self, command: DeployFlow) -> str | None:
-        outcome = deployments.deploy(self.state, command) if command.plan in self.state.plans else NO_PLAN
+        s = self.state
+        if command.plan not in s.plans:
+            return NO_PLAN
+        rejection = deployments.check_user_change(s, s.plans[command.plan].plan.stored_name)
+        outcome = rejection or deployments.deploy(s, command)
         if isinstance(outcome, str):
             return outcome
         self._result = outcome
         return None
+
+    def _undeploy(self, command: RemoveDeployment) -> str | None:
+        return deployments.check_user_change(self.state, command.flow) or deployments.remove(self.state, command)
+
+    def _register_release(self, command: RegisterRelease) -> str | None:
+        rejection = apps.register(self.state, command)
+        if rejection is None:
+            dispatch.release_offered(self.state)
+        return rejection
+
+    def _promote(self, release: Release) -> None:
+        apps.promote(self.state, release)
+        dispatch.release_offered(self.state)
 
     def _set_clock_offset(self, command: SetClockOffset) -> str | None:
         s = self.state
@@ -594,7 +618,8 @@ def _due(engine: Engine, command: TimersDue) -> list[Section]:
                 by_run.setdefault(timer[1], []).append(timer)
         for run_no, due in sorted(by_run.items()):
             sections.append((run_no, partial(engine._fire, due, wall)))
-    return sections
+    promotions: list[Section] = [(0, partial(engine._promote, release)) for release in apps.due_successors(s)]
+    return promotions + sections
 
 
 def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
@@ -624,6 +649,11 @@ def _confirm_stopped(engine: Engine, command: ConfirmStopped) -> list[Section]:
         (run_no, partial(uncertainty.release, s, run_no, incarnation)) for run_no in uncertainty.runs_of(s, incarnation)
     ]
     return [(0, partial(uncertainty.confirm, s, incarnation)), *releases]
+
+
+def _confirm_ended(engine: Engine, command: ConfirmEnded) -> list[Section]:
+    confirm = partial(uncertainty.confirm_ended, engine.state, command.app)
+    return [(attempt.run, partial(confirm, attempt)) for attempt in command.attempts]
 
 
 def _forget(engine: Engine, command: ForgetMember) -> list[Section]:
@@ -708,7 +738,10 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ResumeFirings: _on_state(failover.resume_firings),
     DeployFlow: _single_section(Engine._deploy),
     ActivateVersion: _on_state(deployments.activate),
-    RemoveDeployment: _on_state(deployments.remove),
+    RemoveDeployment: _single_section(Engine._undeploy),
+    RegisterRelease: _single_section(Engine._register_release),
+    ConfirmEnded: _confirm_ended,
+    MoveRun: _on_state(releases.move_on_request),
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _on_state(schedules.remove),
     PauseSchedule: _on_state(schedules.pause),

@@ -65,7 +65,7 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
         step.token += 1 << suspects.FAILOVER_SHIFT
         if suspects.may_have_run(s, step):
             _suspect_step(s, step)
-    for incarnation in sorted({step.orphan for step in live} - {0}):
+    for incarnation in sorted({step.orphan for step in live if step.orphan > 0}):
         uncertainty.release(s, run, incarnation)
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)

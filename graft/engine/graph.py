@@ -11,6 +11,7 @@ from graft.engine.records import NONE, Binding, Member, Rules, Scope, Spread
 from graft.namespaces import qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
+from graft.plan.apps import APP_SLOT
 from graft.plan.calls import is_async
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
@@ -25,6 +26,9 @@ CATCH: Final = 2  # starts the target of a catch
 
 JOB: Final = "@"
 """The prefix that turns an external executor's name into a `Requirements.kind`."""
+
+ELSEWHERE: Final = (JOB, APP_SLOT)
+"""The prefixes of the kinds whose attempts run outside the member, and so do not count towards its total."""
 
 REMOVED_ACTION: Final = ValueAction(("const", None))
 """The placeholder action of a node that an upgrade removed."""

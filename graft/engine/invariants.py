@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from graft.engine.commands import FAIR_RULES
-from graft.engine.graph import JOB, Requirements
+from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.operations import answers, key_choice
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step
@@ -100,12 +100,12 @@ def slot_usage_matches_attempts(s: State) -> None:
         if s.is_attached(step):
             kind = s.line_of(step).requirements.kind
             used[step.member, kind] += 1
-            used[step.member, TOTAL] += kind[0] != JOB
+            used[step.member, TOTAL] += kind[0] not in ELSEWHERE
     for member in s.ledger.members():
         kinds = {kind for owner, kind in used if owner == member} | {TOTAL}
         for kind in kinds:
             assert s.ledger.used(member, kind) == used[member, kind], f"slots {kind} of {member}"
-        total = sum(count for (owner, kind), count in used.items() if owner == member and kind[0] not in (TOTAL, JOB))
+        total = sum(used[member, kind] for kind in kinds if kind[0] not in (TOTAL, *ELSEWHERE))
         assert s.ledger.used(member) == total, f"total of {member}"
     for kind in {kind for _, kind in used} | {TOTAL}:
         cluster_total = sum(count for (_, used_kind), count in used.items() if used_kind == kind)

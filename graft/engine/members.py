@@ -135,7 +135,8 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
         assert step.member == member, f"{step} is not on {member}"
         if not (step.job or s.is_attached(step)):
             error = None
-            if s.node_of(step).effect == "once" and uncertainty.unconfirmed_member(s, step.incarnation):
+            is_once_here = s.node_of(step).effect == "once" and not step.release
+            if is_once_here and uncertainty.unconfirmed_member(s, step.incarnation):
                 s.edit(step)
                 step.orphan, error = step.incarnation, ErrorRecord(LOST_MEMBER, f"{MAY_STILL_RUN}{member}")
             rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))

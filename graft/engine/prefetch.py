@@ -17,6 +17,7 @@ from graft.engine.commands import (
     FireSchedule,
     FireTrigger,
     ForgetResults,
+    RegisterRelease,
     ReleaseClaims,
     RemoveRuns,
     ReportAnomalies,
@@ -25,11 +26,12 @@ from graft.engine.commands import (
     StartRun,
     SucceedAttempts,
     SweepRun,
+    TimersDue,
     UpgradeRun,
 )
 from graft.engine.operations import answers
 from graft.engine.records import anomaly_key, id_key
-from graft.engine.registries import cache, triggers
+from graft.engine.registries import apps, cache, triggers
 from graft.engine.state import State
 from graft.statuses import FINAL
 
@@ -70,6 +72,11 @@ def required_loads(s: State, command: Command) -> list[Want]:
         case ActivateVersion(flow=flow, number=number) if flow in s.deployments:
             if (version := s.deployments[flow].version(number)) is not None and version.plan not in s.plans:
                 loads.append(Want("plan", version.plan))
+        case RegisterRelease(flows=flows):
+            loads += [Want("plan", flow.plan) for flow in flows if flow.plan not in s.plans]
+        case TimersDue():
+            plans = (flow.plan for release in apps.successors(s) for flow in release.flows)
+            loads += [Want("plan", plan) for plan in plans if plan not in s.plans]
         case AttemptSettled() if command.cache_key:
             if (result := cache.key_to_replace(s, command)) is not None:
                 loads.append(Want("results", (result,)))

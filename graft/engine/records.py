@@ -22,6 +22,7 @@ from msgspec.structs import astuple
 
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
+from graft.plan.apps import VACANCY_MS
 from graft.statuses import ANSWERS, AWAITING, DEADLINE
 
 VERSION: Final = 1  # of the encoding
@@ -294,6 +295,7 @@ class Run(Record):
     old_histories: int = 0  # how many its restarts have recorded (`graft.engine.operations.expiry`)
     expired_histories: int = 0  # how many of those have expired
     logs_expired_at: int = 0  # members delete the logs that its deleted steps wrote before this time (Unix ms)
+    moved: int = 0  # sequence number of when it joined its app's release (`graft.engine.operations.releases`)
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -486,6 +488,7 @@ class Step(Record):
     deferred: int = 0  # consecutive deferrals
     reserved_member: str = ""  # the member reserved for it while it is queued
     orphan: int = 0  # the incarnation that lost its attempt, until a check starts after that is confirmed stopped
+    # (in an app's run, a negative number identifies the attempt instead: see `graft.engine.uncertainty`)
     replaced_undone: int = 0  # of an undo: how many replaced map items it has undone
     job: str = ""  # the key of the `JobRecord` of its attempt on an external executor
     job_status: str = ""  # the executor's job id and state, for display
@@ -501,6 +504,7 @@ class Step(Record):
     chunks: int = 0  # emitted by its latest attempt
     stream_path: str = ""  # its path, while it has `chunks`
     is_tolerated: bool = False  # it failed, and its scope continued
+    release: str = ""  # in an app's run: the release that its latest attempt started on
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -708,6 +712,44 @@ class Deployment(NamedRecord):
         return next(version for version in self.versions if version.number == self.number)
 
 
+class ReleaseFlow(NamedTuple):
+    """A flow of an app's release. See `DeployedVersion` for the fields."""
+
+    plan: str
+    schedules: tuple[bytes, ...] = ()
+    triggers: tuple[bytes, ...] = ()
+    retention: tuple[int, int] = (0, 0)
+
+
+class App(NamedRecord):
+    """An app (`graft.engine.registries.apps`). Invariant: `current` names one of its `Release` records."""
+
+    type_tag = "app"
+
+    current: str = ""
+    current_since: int = 0  # Unix ms
+    vacant_since: int = 0  # the wall time since which the current release has had no worker, or 0 if it has one
+
+    @property
+    def replaced_at(self) -> int:
+        """The wall time from which another release may replace a current one that has no worker."""
+        return self.vacant_since + VACANCY_MS
+
+
+class Release(NamedRecord):
+    """A release of an app, named `APP@RELEASE`. Invariant: `has_workers` follows the slots of the live members."""
+
+    type_tag = "release"
+
+    app: str = ""  # the stored name
+    release: str = ""
+    flows: tuple[ReleaseFlow, ...] = ()
+    registered_at: int = 0  # Unix ms of its first connection
+    note: str = ""  # user of its latest connection
+    has_workers: bool = False
+    offered: int = 0  # sequence number of when a worker last connected, or it became current
+
+
 class FlowRetention(NamedRecord):
     """A flow's retention policy (`graft.plan.deployment`)."""
 
@@ -871,6 +913,11 @@ def answer_key(run: int, number: int) -> bytes:
 
 def template_key(run: int, digest: int) -> bytes:
     return value_key(run, digest >> 32, digest & NONE, TEMPLATE)
+
+
+def attempt_marker(run: int, scope: int, ordinal: int, token: int) -> int:
+    """Return the `Step.orphan` of an attempt on an app's worker. It is negative, unlike an incarnation."""
+    return -(digest(step_key(run, scope, ordinal) + run_key(token)) >> 2) - 1
 
 
 def anomaly_key(run: int, anomaly_id: int) -> bytes:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.plan import Catch, ErrorRecord, Retry
+from graft.plan.apps import NO_WORKER
 from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite, matches
 from graft.statuses import JOB_NEVER_STARTED
 
@@ -32,7 +33,7 @@ def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
 
 def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> bool:
     """Return whether an unsuccessful attempt may still have had its effect."""
-    if error is not None and (error.type == SHORTAGE or (error.type == UNUSABLE_RESULT and rules < 8)):
+    if error is not None and (error.type in (SHORTAGE, NO_WORKER) or (error.type == UNUSABLE_RESULT and rules < 8)):
         return False
     if rules >= 9 and error is not None and error.type in EXECUTOR_ERRORS and error.title.startswith(JOB_NEVER_STARTED):
         return False

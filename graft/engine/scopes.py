@@ -67,7 +67,7 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
-from graft.engine.operations import answers, interaction
+from graft.engine.operations import answers, interaction, releases
 from graft.engine.records import (
     ITEMS,
     NONE,
@@ -739,5 +739,6 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.EXPAND: expansion.start_added,
     steps.EXPAND_AGAIN: expansion.restart_added,
     steps.ACTIVATED: calls.settle,
+    steps.REFUSED: releases.handle_refusal,
     steps.CANCEL: lambda s, item: cancel_step(s, *item),
 }

@@ -18,7 +18,7 @@ from msgspec.structs import astuple
 
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
-from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, level_in
+from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, Requirements, level_in
 from graft.engine.journal import Journal, NamedCall
 from graft.engine.lifecycle import RUN, SCOPE, STEP
 from graft.engine.records import (
@@ -26,6 +26,7 @@ from graft.engine.records import (
     DROPPED,
     NONE,
     UNDO,
+    App,
     AuditChain,
     Completion,
     Deployment,
@@ -38,6 +39,7 @@ from graft.engine.records import (
     Pool,
     Quota,
     Record,
+    Release,
     Run,
     Schedule,
     Scope,
@@ -63,6 +65,8 @@ from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
 from graft.ids import ScopeKey, StepKey
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
+from graft.plan.apps import SCHEME, release_of, slot_kind, split_app_base
+from graft.plan.calls import is_function
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -159,6 +163,8 @@ class State:
         self.jobs = self._add_table(JobRecord)  # by job key
         self.audit_chains = self._add_table(AuditChain)
         self.quotas = self._add_table(Quota)  # by namespace
+        self.apps = self._add_table(App)
+        self.releases = self._add_table(Release)
         self.hash = 0
 
         # Indexes
@@ -358,6 +364,12 @@ class State:
         scope = self.scopes[step.run, step.scope]
         line = self.graph_of(scope).lines[step.ordinal if scope.node == NONE else scope.node]
         line = with_type_claims(line, self.node_of(step)) if self.has_type_limits else line
+        run = self.runs[step.run]
+        if run.base.startswith(SCHEME) and (own := release_of(run.name, run.base)) is not None:
+            # The member only relays the attempt, so its labels, resources and location are irrelevant.
+            release = step.release if step.member else own.release
+            kind = slot_kind(own.app, release, is_function=is_function(self.node_of(step)))
+            return QueueLine(Requirements(kind), line.uses)
         return line if step.affinity is None else line.bound_to(step.affinity)
 
     def retry_of(self, step: Step) -> Retry | None:
@@ -367,6 +379,29 @@ class State:
 
     def parent_of(self, scope: Scope) -> Step | None:
         return self.steps[scope.run, scope.parent_scope, scope.parent_ordinal] if scope.parent_scope != NONE else None
+
+    # Apps
+
+    @staticmethod
+    def release_name(run: Run) -> str:
+        """Return the release that a run belongs to, or an empty string if it is not a run of an app."""
+        found = split_app_base(run.base)
+        return "" if found is None else found.release
+
+    def releases_of(self, app: str) -> list[Release]:
+        """Return an app's releases, the least recently offered one first."""
+        releases = (release for release in self.releases.values() if release.app == app)
+        return sorted(releases, key=lambda release: release.offered)
+
+    def successor_of(self, app: App) -> Release | None:
+        """Return the release that would replace a current one without workers: the newest that has any."""
+        served = [release for release in self.releases_of(app.name) if release.has_workers] if app.vacant_since else []
+        return max(served, key=lambda release: (release.registered_at, release.offered), default=None)
+
+    def set_vacancy_timer(self, app: App) -> None:
+        """Have `TimersDue` sent when the current release is to be replaced. That command checks the records."""
+        if self.successor_of(app) is not None:
+            self.set_wake(app.replaced_at, 0, 0, NONE)
 
     # Transitions
 
@@ -658,6 +693,8 @@ class State:
         for step in self.steps.values():
             if step.status not in FINAL:
                 self._reindex_step(step)
+        for app in self.apps.values():
+            self.set_vacancy_timer(app)
         self.queue.index_only()
         self.set_refill_timer()
 

@@ -66,6 +66,7 @@ from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
 from graft.engine.graph import (
+    ELSEWHERE,
     JOB,
     PlanGraph,
     QueueLine,
@@ -89,6 +90,7 @@ from graft.engine.records import (
     Meter,
     Scope,
     Step,
+    attempt_marker,
     value_key,
 )
 from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
@@ -97,6 +99,7 @@ from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
+from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT
 from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
@@ -130,6 +133,7 @@ EXPAND_AGAIN: Final = "expand_again"  # rerun previously added nodes
 OFFER: Final = "offer"  # deliver the buffered signals that async flows are ready for
 EXPIRE: Final = "expire"  # end a wait whose timeout had passed when it started
 ACTIVATED: Final = "activated"  # record an activation of an async flow
+REFUSED: Final = "refused"  # handle a step that the release of its app cannot continue
 
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
@@ -365,12 +369,13 @@ def hold_suspect(s: State, step: Step) -> None:
     """Record that a queued or stranded step may have run before a forced failover. A `once` step becomes uncertain."""
     step.may_have_effect = True
     if s.node_of(step).effect == "once" and (step.holds_key or not step.concurrency_key):  # else when it has the key
-        _leave_queue(s, step)
+        leave_queue(s, step)
         step.due = 0
         _mark_uncertain(s, step, suspects.MAY_HAVE_RUN)
 
 
-def _leave_queue(s: State, step: Step) -> None:
+def leave_queue(s: State, step: Step) -> None:
+    """Remove a queued or stranded step from its index, without changing its status."""
     if step.status == "queued":
         s.leave_queue(step)
     elif s.is_stranded(step):
@@ -400,6 +405,10 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
         pools.take(s, line.uses, key)
     if line.requirements.kind[0] == JOB:
         jobs.start(s, step, line.requirements.kind[1:])
+    elif line.requirements.kind[0] == APP_SLOT:
+        step.release = s.release_name(s.run_of(step))
+        if s.node_of(step).effect == "once":
+            step.orphan = attempt_marker(*key, step.token)
     if s.members[member].hourly_cost:
         start_meter(s, step, line.requirements)
     s.attempts[member][key] = None
@@ -446,6 +455,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         charge(s, step, command)
     ran_on = step.member
     release(s, step)
+    if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
+        step.orphan = 0
     _store_artifacts(s, step, command.artifacts)
     if command.status in BAD and getattr(s.node_of(step).action, "role", "task") != "task":
         s.write("values", value_key(*key_of(step), RAISED), command.value)
@@ -476,6 +487,11 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     return None
 
 
+def _may_still_run(command: AttemptSettled) -> bool:
+    """Return whether an attempt on an app's worker was given up without that worker's word."""
+    return command.status == "lost" and (command.error is None or command.error.type == LOST_MEMBER)
+
+
 def _settle_activation(s: State, step: Step, command: AttemptSettled) -> bool:
     """Return True for an activation that `graft.engine.calls` is going to handle."""
     if not is_function(s.node_of(step)):
@@ -497,6 +513,10 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     run a `once` step a second time.
     """
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
+    # These error types have a meaning only in the run of an app (`graft.plan.apps`).
+    error_type = command.error.type if step.release and command.error is not None else ""
+    is_refused = command.status == "failed" and error_type == REPLAY
+    is_uncertain = is_uncertain and not is_refused
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
     if step.status == "cancelling" and not restarts and is_uncertain and node.effect == "once" and s.may_continue(step):
@@ -514,6 +534,10 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     elif restarts:
         step.attempt -= 1
         enqueue(s, step, step.reason)
+    elif is_refused:
+        s.agenda.append((REFUSED, (step, command.error)))
+    elif command.status == "lost" and error_type in (NO_WORKER, WORKER_LEFT):
+        refund(s, step, error_type)
     elif command.status == "deferred":
         _defer(s, step, command.error)
     elif command.status == "skipped":
@@ -600,6 +624,14 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
         return
     if step.status == "uncertain":
         _start_total_timeout(s, step, s.node_of(step))
+    s.move(step, "lose", reason)
+    _join_queue(s, step)
+
+
+def refund(s: State, step: Step, reason: str) -> None:
+    """Requeue a step whose attempt ended through no fault of its own, so that it counts against no limit."""
+    s.edit(step)
+    step.attempt -= 1
     s.move(step, "lose", reason)
     _join_queue(s, step)
 
@@ -708,7 +740,7 @@ def end(
     `State.children` now, but counts in `Scope.open` until the scope has handled its end.
     """
     assert not step.member, f"{step} finished during an attempt"
-    _leave_queue(s, step)
+    leave_queue(s, step)
     s.move(step, ENDING[status], reason)
     if step.holds_key:
         s.keys.leave(step.concurrency_key, key_of(step))
@@ -778,7 +810,7 @@ def dominant_share(member: Member, requirements: Requirements) -> float:
 
 def start_meter(s: State, step: Step, requirements: Requirements) -> None:
     """Fix the rate of an attempt that has just started on a priced member."""
-    if requirements.kind[0] != JOB:
+    if requirements.kind[0] not in ELSEWHERE:
         member = s.members[step.member]
         rate = member.hourly_cost / MILLIONTHS * dominant_share(member, requirements)
         step.meter = Meter(rate, s.meta.wall, s.meta.now)

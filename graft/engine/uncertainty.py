@@ -12,6 +12,10 @@ waits for that report.
 Until then, the incarnation stays in `Meta.unconfirmed`, and each step names it in `Step.orphan`. The list is not part
 of a run or a member, because it has to outlast both: a cancelled run can be retried after the member was removed.
 Incarnations that registered without an `origin` could never be confirmed, and are not tracked.
+
+A member cannot see whether an app's worker has stopped. Such an attempt therefore counts as an orphan from its start,
+under a negative marker, until the worker reports its outcome or its end (`ConfirmEnded`). That report may precede the
+loss, since a worker can reconnect before its old member is declared down.
 """
 
 from __future__ import annotations
@@ -19,15 +23,26 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine import jobs, steps, suspects
-from graft.engine.commands import ResolveStep
+from graft.engine.commands import AttemptId, ResolveStep
 from graft.engine.effects import CancelAttempt
-from graft.engine.records import NONE, Member, Scope, Step, digest
+from graft.engine.records import NONE, Member, Scope, Step, attempt_marker, digest
 from graft.engine.state import State
+from graft.plan.apps import release_of
 from graft.plan.calls import is_function
-from graft.statuses import CHECK_INCONCLUSIVE, CHECK_VERDICT_PREFIX, MAY_STILL_RUN, ORPHAN_STOPPED, RESOLVED
+from graft.statuses import (
+    CHECK_INCONCLUSIVE,
+    CHECK_VERDICT_PREFIX,
+    FINAL,
+    MAY_STILL_RUN,
+    ORPHAN_STOPPED,
+    RESOLVED,
+    WORKER_MAY_STILL_RUN,
+)
 
 NO: Final = digest(b"false")  # the result of a negative check
 UNKNOWN: Final = digest(b"null")  # the result of an inconclusive check
+ENDED_ON_WORKER: Final = 1  # the `Step.orphan` of an attempt whose worker has confirmed its end
+WORKER: Final = "that worker"
 NOT_FOUND: Final = ("http.404", "http.410")
 CHECK_IN_PROGRESS: Final = "the check of the step is under way: it may know whether the step happened"
 IS_FUNCTION: Final = "the function of an async flow cannot be resolved: retry, upgrade or cancel its run"
@@ -71,7 +86,7 @@ def _handle_negative_check(s: State, step: Step) -> None:
         _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
     elif member := blocking_member(s, step):
         remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
-        s.move(step, "doubt", f"{MAY_STILL_RUN}{member}, so the negative check does not count: {remedy}")
+        s.move(step, "doubt", f"{_still_runs_on(member)}, so the negative check does not count: {remedy}")
         s.call_hook("waiting", s.run_of(step), step)
     else:  # the check started before the confirmation
         _check_again(s, step)
@@ -153,7 +168,8 @@ def _rerun(s: State, step: Step, reason: str) -> None:
 def track(s: State, member: Member) -> None:
     """Record that the live incarnation of `member` ends, if it leaves orphans."""
     attempts = (s.steps[key] for key in s.attempts.get(member.id, ()))
-    if member.live and member.origin and any(s.node_of(step).effect == "once" and not step.job for step in attempts):
+    own = (step for step in attempts if not (step.job or step.release))
+    if member.live and member.origin and any(s.node_of(step).effect == "once" for step in own):
         s.meta.unconfirmed = (*s.meta.unconfirmed, (member.incarnation, member.id, member.origin))
 
 
@@ -166,8 +182,36 @@ def confirm(s: State, incarnation: int) -> None:
             member.origin = ""
 
 
+def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
+    """Record that an attempt no longer runs on a worker of `app`, and continue what waited for that."""
+    run = s.runs.get(attempt.run)
+    own = None if run is None or run.status in FINAL else release_of(run.name, run.base)
+    if own is None or own.app != app:
+        return
+    marker = attempt_marker(*attempt)
+    for step in s.steps_of_run(attempt.run):
+        if step.orphan == marker and _is_in_memory_everywhere(s, step):
+            s.edit(step)
+            step.orphan = ENDED_ON_WORKER
+    release(s, attempt.run, ENDED_ON_WORKER)
+
+
+def _is_in_memory_everywhere(s: State, step: Step) -> bool:
+    """Return whether no member has evicted a step of a live run."""
+    if step.status not in FINAL or step.earlier:
+        return True
+    scope = s.scopes.get((step.run, step.scope))
+    return scope is not None and s.may_be_undone(scope, step)
+
+
+def _still_runs_on(member: str) -> str:
+    return WORKER_MAY_STILL_RUN if member == WORKER else f"{MAY_STILL_RUN}{member}"
+
+
 def unconfirmed_member(s: State, incarnation: int) -> str | None:
-    """Return the member on which attempts of an ended incarnation may still be running, if any."""
+    """Return the member on which attempts of an ended incarnation may still be running, or `WORKER`, or None."""
+    if incarnation < 0:
+        return WORKER
     return next((member for unconfirmed, member, _ in s.meta.unconfirmed if unconfirmed == incarnation), None)
 
 
@@ -188,14 +232,14 @@ def hold_undo(s: State, undo: Step, step: Step) -> bool:
     if member is None:
         return False
     remedy = f"the undo starts when {member} is back; if {member} is gone for good, use `graft retry`"
-    s.move(undo, "wait", f"{MAY_STILL_RUN}{member}: {remedy}")
+    s.move(undo, "wait", f"{_still_runs_on(member)}: {remedy}")
     undo.orphan = step.orphan
     s.call_hook("waiting", s.run_of(undo), undo)
     return True
 
 
 def _is_held_undo(step: Step) -> bool:
-    return step.status == "waiting" and step.reason.startswith(MAY_STILL_RUN)
+    return step.status == "waiting" and step.reason.startswith((MAY_STILL_RUN, WORKER_MAY_STILL_RUN))
 
 
 def release(s: State, run: int, incarnation: int) -> None:

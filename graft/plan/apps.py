@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from graft.errors import UsageError
+from graft.namespaces import namespace_of, qualify
 
 APPS_SINCE: Final = 13
 """The first cluster version that supports apps."""
@@ -19,6 +20,9 @@ APPS_SINCE: Final = 13
 APP_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 RELEASE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]{0,127}")
 SCHEME: Final = "app:"
+
+VACANCY_MS: Final = 30_000
+"""The time without a worker after which the current release is replaced by one that has a worker."""
 
 APP_SLOT: Final = "&"
 """The first character of the slot kinds of apps."""
@@ -34,7 +38,7 @@ REPLAY: Final = "replay"
 
 
 class AppRelease(NamedTuple):
-    """A release of an app. `app` is unqualified in a base, and a stored name in a slot kind."""
+    """A release of an app. `app` is unqualified in a base, and otherwise a stored name."""
 
     app: str
     release: str
@@ -68,6 +72,14 @@ def split_app_base(base: str) -> AppRelease | None:
     if not (APP_NAME.fullmatch(app) and RELEASE_NAME.fullmatch(release)):
         return None
     return AppRelease(app, release)
+
+
+def release_of(stored_flow: str, base: str) -> AppRelease | None:
+    """Like `split_app_base`, but return the app's stored name, in the namespace of a flow or a run."""
+    found = split_app_base(base)
+    if found is None:
+        return None
+    return AppRelease(qualify(namespace_of(stored_flow), found.app), found.release)
 
 
 def release_key(stored_app: str, release: str) -> str:

@@ -12,6 +12,7 @@ import msgspec
 from graft.expressions.dataflow import NO_DATAFLOW, StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
+from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.plan.spilled import INLINE_BYTES
 from graft.statuses import SUSPENDED, OutcomeStatus
@@ -84,6 +85,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     is_call: bool = False  # an async flow has called it, or the step that it undoes or checks; set only on the member
     trial_base: str | None = None  # the run's new base, if this only tests an upgrade; set only on the member
     emit: Callable[[Sequence[bytes]], None] | None = None  # receives JSON chunks, on the Trio thread
+    app: AppRelease | None = None  # set if a worker of this release runs it; `base` is then relative
+    flow: str = ""  # in an app: the name of the run's flow
 
     @property
     def max_inline_bytes(self) -> int:

@@ -26,6 +26,7 @@ from graft.engine.records import NONE, Run, Scope
 from graft.engine.registries.defaults import with_defaults
 from graft.errors import PlanError
 from graft.expressions import ProgramCache
+from graft.namespaces import unqualified
 from graft.plan import Block, DeclaredSecret, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import (
@@ -37,6 +38,7 @@ from graft.plan.added_nodes import (
     plan_of_next,
     read_added,
 )
+from graft.plan.apps import AppRelease, split_app_base
 from graft.plan.calls import is_async, is_function, needs_coroutine
 from graft.plan.placement import with_executor
 from graft.usercode.by_value.files import is_by_value, manifest_file
@@ -111,6 +113,8 @@ def _function_files(plan: Plan) -> dict[str, str]:
 @lru_cache(maxsize=256)
 def _directory(base: str, relative: str) -> Path:
     """Return a path shared by all steps of a flow, so that it is parsed and hashed only once."""
+    if split_app_base(base) is not None:
+        return Path(relative)
     return Path(base_directory(base), relative)
 
 
@@ -170,6 +174,7 @@ class Assigner:
             path=path,
             lookup=Lookup(self._values, run_no, scope_no, ordinal, key),
             idempotency_key=key,
+            app=self._release_of(run, effect),
             recall=cache_lookup(self._view, state, self.needed_keys, last.node, effect.key, path),
         )
 
@@ -220,7 +225,16 @@ class Assigner:
             flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
             workspace=_workspace(run.base),
             is_call=graph.is_async or (is_check and bool(scope.template)),
+            app=self._release_of(run, effect),
+            flow=unqualified(run.name),
         )
+
+    def _release_of(self, run: Run, effect: StartAttempt) -> AppRelease | None:
+        """Return the release that an attempt of an app's run has started on. The run may have moved since."""
+        own = split_app_base(run.base)
+        if own is None:
+            return None
+        return AppRelease(own.app, self._engine.state.steps[effect.key].release)
 
     def trial(self, scope: Scope, block: Block, plan: Plan, base: str, lookup: Lookup, token: int) -> Assignment:
         """Build an activation of `scope` as it would be with another `block`, `plan` and `base`."""
@@ -244,6 +258,8 @@ class Assigner:
             flow_caches_functions=True,
             workspace=_workspace(base),
             trial_base=base,
+            app=split_app_base(base),
+            flow=unqualified(run.name),
         )
 
     def _upgraded(self, run: Run, scope: Scope, function: Node, plan: Plan) -> Node:

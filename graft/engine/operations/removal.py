@@ -60,9 +60,10 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
 
 
 def pinned_plans(s: State) -> set[str]:
-    """Return the hashes of the plans that schedules and deployed versions need."""
+    """Return the hashes of the plans that schedules, deployed versions and the releases of apps need."""
     deployed = {version.plan for deployment in s.deployments.values() for version in deployment.versions}
-    return deployed | {schedule.plan for schedule in s.schedules.values()}
+    released = {flow.plan for release in s.releases.values() for flow in release.flows}
+    return deployed | released | {schedule.plan for schedule in s.schedules.values()}
 
 
 def drop_plans(s: State, command: DropPlans) -> str | None:

@@ -21,12 +21,42 @@ from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.errors import PlanError
 from graft.namespaces import unqualified
+from graft.plan.apps import release_of, split_app_base
 from graft.plan.deployment import check_names, check_triggers, decode_schedule, decode_trigger
 
 MAX_VERSIONS: Final = 20  # per flow
 STALE: Final = "the deployment was changed in the meantime"
 OWNS_SCHEDULES: Final = "the flow is deployed, so use `graft deploy` to change its schedules"
+NO_PLAN: Final = "its plan is not registered"
 UNKNOWN_VERSION: Final = "there is no such version"
+
+
+def check_rules(flow: str, encoded_schedules: tuple[bytes, ...], encoded_triggers: tuple[bytes, ...]) -> None:
+    """Raise PlanError unless the schedules and triggers are valid for a flow."""
+    check_names(map(decode_schedule, encoded_schedules), unqualified(flow))
+    check_triggers(map(decode_trigger, encoded_triggers), flow)
+
+
+def app_of(deployment: Deployment) -> str | None:
+    """Return the stored name of the app whose release a deployment runs, if any."""
+    release = release_of(deployment.name, deployment.current.base)
+    return None if release is None else release.app
+
+
+def is_same_app(first: str, second: str) -> bool:
+    """Return whether two bases are releases of one app."""
+    one = split_app_base(first)
+    other = split_app_base(second)
+    return one is not None and other is not None and one.app == other.app
+
+
+def check_user_change(s: State, flow: str) -> str | None:
+    """Return a rejection reason if a flow belongs to an app that has workers, which would contradict the change."""
+    deployment = s.deployments.get(flow)
+    app = None if deployment is None else app_of(deployment)
+    if app is None or not any(release.has_workers for release in s.releases_of(app)):
+        return None
+    return f"the flow belongs to the app {unqualified(app)}: ship another release of that, or stop its workers first"
 
 
 def deploy(s: State, command: DeployFlow) -> int | str:
@@ -36,8 +66,7 @@ def deploy(s: State, command: DeployFlow) -> int | str:
     if command.revision != deployment.revision:
         return STALE
     try:
-        check_names(map(decode_schedule, command.schedules), unqualified(flow))
-        check_triggers(map(decode_trigger, command.triggers), flow)
+        check_rules(flow, command.schedules, command.triggers)
     except PlanError as error:
         return str(error)
     if flow not in s.deployments:
@@ -70,6 +99,10 @@ def activate(s: State, command: ActivateVersion) -> str | None:
     version = deployment.version(command.number)
     if version is None:
         return UNKNOWN_VERSION
+    if (release := split_app_base(version.base)) is not None:
+        return f"that version is the release {release.release} of the app {release.app}: start its workers instead"
+    if rejection := check_user_change(s, command.flow):
+        return rejection
     _activate(s, deployment, version, command.note)
     return None
 

@@ -13,7 +13,7 @@ from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
 from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
-from graft.engine.registries import quotas
+from graft.engine.registries import apps, quotas
 from graft.engine.scheduler import concurrency, fairness
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
@@ -28,11 +28,14 @@ KEY_HELD = "try again when that has ended"  # ends the rejection of a retry that
 
 def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
     """Create a run without starting it. `id` must be unused."""
+    base = apps.base_for_new_run(s, graph.plan.stored_name, base)
     run = Run(
         no=s.meta.next_run, id=id, name=graph.plan.stored_name, plan=graph.hash, base=base, started_wall=s.meta.clock
     )
     s.meta.next_run += 1
     s.add(run)
+    if s.release_name(run):
+        run.moved = fairness.next_number(s)
     s.claim_id(id_key(id), run.no)
     s.write("live", run_key(run.no), b"")
     fairness.join(s, run)

@@ -19,12 +19,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from graft.engine.graph import JOB, Requirements
+from graft.engine.graph import ELSEWHERE, JOB, Requirements
 from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Constraint, Member, Rules, Scope, Spread
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
+from graft.namespaces import unqualified
+from graft.plan.apps import APP_SLOT, AppRelease, split_slot_kind
 from graft.plan.quantities import Amounts, render_amounts
-from graft.statuses import HOSTS_FAIL, UNPLACEABLE
+from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, UNPLACEABLE
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value
@@ -107,6 +109,8 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     """Find the eligible members. If no member is live, steps stay queued instead of being stranded."""
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
+    if live and (release := split_slot_kind(requirements.kind)) is not None:
+        return _choose_relays(release, [member for member in live if not lacks[member.id]])
     if requirements.affinity and requirements.affinity.constraints and live:
         lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
         if all(lacks.values()):
@@ -128,10 +132,22 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     )
 
 
+def _choose_relays(release: AppRelease, capable: Sequence[Member]) -> Eligibility:
+    """Choose among the members that have a worker of a release. A draining one serves if no other can."""
+    if not capable:
+        reason = f"{UNPLACEABLE}{NO_APP_WORKER}{unqualified(release.app)}, release {release.release}, is connected"
+        return Eligibility((), is_placeable=False, reason=reason)
+    staying = [member for member in capable if not member.stopping]
+    accepting = [member for member in staying if not member.draining]
+    return Eligibility(tuple(member.id for member in accepting or staying), is_placeable=True)
+
+
 def unmet_requirements(member: Member, requirements: Requirements, min_version: int) -> tuple[str, ...]:
     """Return the requirements that a member does not meet."""
     kind, required, needs, _ = requirements
     slots, labels = dict(member.slots), dict(member.labels)
+    if kind[0] == APP_SLOT:
+        return () if slots.get(kind) else ("a worker",)
     lacks = []
     if member.version < min_version:
         lacks.append(f"version {min_version}")
@@ -244,6 +260,8 @@ def explain_queued(
     free = [member for member in choice.members if ledger.has_slot(member, kind)]
     if not free and kind[0] == JOB:
         return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
+    if not free and (release := split_slot_kind(kind)) is not None:
+        return f"all workers of the app {unqualified(release.app)}, release {release.release}, are busy"
     if not free:
         rules = f" (affinity requires {requirements.affinity.describe()})" if requirements.affinity else ""
         return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"
@@ -279,7 +297,7 @@ def pick(
     if len(members) == 1:
         (only,) = members
         return only if ledger.has_slot(only, kind) else None
-    counted = kind if kind[0] == JOB else TOTAL
+    counted = kind if kind[0] in ELSEWHERE else TOTAL
     loads = [(ledger.used(member, counted), member) for member in members if ledger.has_slot(member, kind)]
     if not loads:
         return None

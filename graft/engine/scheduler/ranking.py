@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from graft.engine.commands import AnnounceLeader, AttemptSettled
-from graft.engine.graph import JOB, QueueLine
+from graft.engine.graph import ELSEWHERE, QueueLine
 from graft.engine.records import Choice, Member, RegionBytes, Scope, Step
 from graft.engine.scheduler import affinity
 from graft.engine.scheduler.placement import SLACK, Eligibility, pick
@@ -60,14 +60,14 @@ def record_reservation(s: State, step: Step, member: str) -> None:
 
 def _choose(s: State, step: Step, line: QueueLine) -> Choice:
     requirements, run, inputs = line.requirements, s.run_of(step), large_inputs(s, step)
-    is_job = requirements.kind[0] == JOB  # it runs elsewhere, so the member's price is irrelevant
-    counted = requirements.kind if is_job else TOTAL
+    is_elsewhere = requirements.kind[0] in ELSEWHERE  # so the member's price is irrelevant
+    counted = requirements.kind if is_elsewhere else TOTAL
     available = s.ledger.free_members(requirements.kind, requirements.needs)
     eligible = s.placement.choice(requirements, s.members, s.meta.config)
     free = available.intersection(eligible.members)
     preferred = [s.members[id] for id in affinity.prefer(s, line, eligible).members if id in free]
     local = _minimal(preferred, lambda member: -inputs.get(member.region, 0))
-    cheapest = local if is_job else _minimal(local, lambda member: member.hourly_cost)
+    cheapest = local if is_elsewhere else _minimal(local, lambda member: member.hourly_cost)
     finalists = tuple(member.id for member in _near_leader(s, cheapest, counted) or cheapest)
     picked = pick(requirements, Eligibility(finalists, is_placeable=True), s.ledger, run.near, s.zones, run.home)
     assert picked is not None, f"{step} can start"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from graft.engine.graph import JOB
+from graft.engine.graph import ELSEWHERE, JOB
 from graft.ids import StepKey
 from graft.plan.quantities import Amounts
 
@@ -17,7 +17,7 @@ class SlotLedger:
     """Slot limits and usage, together with the `machines` ledger.
 
     A kind without a limit is bounded only by `*`. Lowering a limit below its usage blocks new starts. External
-    jobs are counted by executor, apart from `*` and the cluster-wide limits.
+    jobs are counted by executor, and an app's steps by release, apart from `*` and the cluster-wide limits.
 
     Invariant: cluster usage is the sum over the members with an open account.
     """
@@ -61,7 +61,7 @@ class SlotLedger:
 
     def has_quota(self, kind: str) -> bool:
         """Return whether the cluster-wide limits allow another attempt of `kind`."""
-        if not self._quotas or kind[0] == JOB:
+        if not self._quotas or kind[0] in ELSEWHERE:
             return True
         total, limit = self._quotas[TOTAL], self._quotas.get(kind, self._default_quota)
         return (not total or self._all[TOTAL] < total) and (not limit or self._all.get(kind, 0) < limit)
@@ -69,8 +69,8 @@ class SlotLedger:
     def has_slot(self, member: str, kind: str) -> bool:
         """Return whether a member with an open account has a free slot for `kind`."""
         used, limits = self._used[member], self._limits[member]
-        if kind[0] == JOB:
-            return used.get(kind, 0) < MAX_JOBS
+        if kind[0] in ELSEWHERE:
+            return used.get(kind, 0) < (MAX_JOBS if kind[0] == JOB else limits.get(kind, 0))
         total = used[TOTAL]
         return total < limits.get(TOTAL, total + 1) and used.get(kind, 0) < limits.get(kind, total + 1)
 
@@ -86,7 +86,7 @@ class SlotLedger:
 
     def take(self, member: str, kind: str, needs: Amounts = ()) -> None:
         used, cluster = self._used[member], self._all
-        if kind[0] != JOB:
+        if kind[0] not in ELSEWHERE:
             used[TOTAL] += 1
             cluster[TOTAL] += 1
         used[kind] = used.get(kind, 0) + 1
@@ -99,7 +99,7 @@ class SlotLedger:
         used = self._used.get(member)
         if used is not None:
             assert used.get(kind, 0) > 0, f"{member} releases a {kind} slot that it never took"
-            if kind[0] != JOB:
+            if kind[0] not in ELSEWHERE:
                 used[TOTAL] -= 1
                 self._all[TOTAL] -= 1
             used[kind] -= 1

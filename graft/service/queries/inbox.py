@@ -20,8 +20,8 @@ from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
-from graft.plan.result_use import expected_result
 from graft.plan.types import render_type
+from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import step_reason
 from graft.statuses import FINAL, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL
 

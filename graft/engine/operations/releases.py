@@ -1,0 +1,128 @@
+"""Moves of an app's runs from one release to another.
+
+A move changes only the run's base, and has its async flows replay. The plan stays, and with it the params, the timeout,
+the hooks and the approvals. An attempt in progress finishes on the release that it started on (`Step.release`).
+
+Moves are lazy, so a release costs nothing per sleeping run, and one that is withdrawn in time never sees them. A run
+moves to the current release when it needs a worker and its own release has none, or when a user asks for it.
+
+A step that its release cannot continue is parked. Its run then tries each release that has been *offered* since it last
+moved: one that has gained a worker or become current. That ends, because only outside events make offers.
+"""
+
+from __future__ import annotations
+
+from graft.engine import calls, steps
+from graft.engine.commands import MoveRun
+from graft.engine.records import NONE, Release, Run, Step
+from graft.engine.scheduler import fairness
+from graft.engine.state import State
+from graft.namespaces import unqualified
+from graft.plan import ErrorRecord
+from graft.plan.apps import REPLAY, app_base, release_key, release_of
+from graft.plan.calls import is_function
+from graft.statuses import FINAL, GAVE_UP, MOVED
+
+
+def _current_release(s: State, run: Run) -> Release | None:
+    """Return the current release of a run's app, unless the run belongs to that."""
+    own = release_of(run.name, run.base)
+    app = None if own is None else s.apps.get(own.app)
+    if own is None or app is None or app.current == own.release:
+        return None
+    return s.releases[release_key(app.name, app.current)]
+
+
+def may_follow(s: State, run: Run) -> bool:
+    """Return whether a run whose release has no worker could continue on the current one."""
+    current = _current_release(s, run)
+    return current is not None and current.has_workers
+
+
+def move_to_current(s: State, run: Run, why: str = "") -> None:
+    """Move a live run to the current release. This does nothing to other runs, or to one that is there already."""
+    if (current := _current_release(s, run)) is not None:
+        _move(s, run, current, why)
+
+
+def move_on_request(s: State, command: MoveRun) -> str | None:
+    run = s.runs.get(command.run)
+    if run is None or run.status in FINAL:
+        return "the run has ended"
+    if command.generation not in (0, run.generation):
+        return "the run has another generation"
+    if release_of(run.name, run.base) is None:
+        return "it is not a run of an app"
+    move_to_current(s, run, command.note)
+    return None
+
+
+def _move(s: State, run: Run, release: Release, why: str = "") -> None:
+    live = [step for step in s.steps_of_run(run.no) if step.status not in FINAL]
+    # The line of a step depends on its run's base, so these leave their lines before that changes.
+    waiting = [step for step in live if step.status == "queued" or s.is_stranded(step)]
+    for step in waiting:
+        steps.leave_queue(s, step)
+
+    s.edit(run)
+    run.base = app_base(unqualified(release.app), release.release)
+    run.moved = fairness.next_number(s)
+    reason = f"{MOVED}{release.release} {why}".rstrip()
+    if run.status == "running" and not run.paused:
+        run.reason = reason
+        s.record_event(run.no, 0, NONE, run.status, reason, run.generation)
+
+    for step in waiting:
+        if step.status != "queued":
+            s.move(step, "queue", reason)
+        s.enter_queue(step)
+    for step in live:
+        if awaits_release(s, step):
+            steps.renew(s, step, reason)
+    for scope in s.scopes_of_run(run.no):
+        if scope.history is not None and scope.status != "ended":
+            calls.replay(s, scope)
+
+
+# Steps that a release cannot continue
+
+
+def awaits_release(s: State, step: Step) -> bool:
+    """Return whether a step is parked because of the code of its release."""
+    if not (step.release and s.is_parked(step) and step.error is not None):
+        return False
+    return step.error.type == REPLAY or is_function(s.node_of(step))
+
+
+def _untried_release(s: State, run: Run) -> Release | None:
+    """Return the release with workers that was offered since the run last moved: the current one, or the latest."""
+    own = release_of(run.name, run.base)
+    assert own is not None, f"{run} is not a run of an app"
+    offers = [
+        release
+        for release in s.releases_of(own.app)
+        if release.has_workers and release.release != own.release and release.offered > run.moved
+    ]
+    return max(offers, key=lambda offer: (offer.release == s.apps[own.app].current, offer.offered), default=None)
+
+
+def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
+    """Park a step that its release could not continue, unless another can try. This handles `steps.REFUSED`."""
+    step, error = item
+    run = s.run_of(step)
+    if step.release == s.release_name(run) and (untried := _untried_release(s, run)) is not None:
+        _move(s, run, untried)
+    step.is_resumed = False
+    if step.release != s.release_name(run):
+        steps.refund(s, step, f"{MOVED}{s.release_name(run)}")
+        return
+    step.error = error
+    steps.park(s, step, f"{GAVE_UP}: {error.title}"[: calls.MAX_REASON])
+
+
+def retry_parked(s: State) -> None:
+    """Move the runs that wait for another release, after one has been offered."""
+    for key in sorted(s.blocked):
+        step = s.steps[key]
+        if awaits_release(s, step) and (untried := _untried_release(s, s.run_of(step))) is not None:
+            _move(s, s.run_of(step), untried)
