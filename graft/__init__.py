@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from graft.async_flows.scopes import open_nursery as open_nursery
     from graft.client.client import Client as Client
     from graft.errors import RequestRejected as RequestRejected
+    from graft.guest.app import App as App
     from graft.member.server.cluster import Cluster as Cluster
     from graft.member.server.cluster import Factory as Factory
     from graft.sdk.exceptions import RunBlocked as RunBlocked
@@ -103,6 +104,7 @@ _RUN_API = """
     shutdown signal_with_start start
 """
 _MODULES = {
+    "App": "graft.guest.app",
     "Client": "graft.client.client",
     "Cluster": "graft.member.server.cluster",
     "Context": "graft.usercode.context",
@@ -129,7 +131,7 @@ _MODULES = {
 }
 
 # For `from graft import *`, which must not shadow the `run` or `random` of an existing program.
-_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft.api", "graft.errors")
+_NOT_EXPORTED = ("graft.sdk", "graft.async_flows", "graft.api", "graft.errors", "graft.guest")
 __all__ = [name for name, module in _MODULES.items() if not module.startswith(_NOT_EXPORTED)]
 
 

@@ -28,6 +28,7 @@ class Location:
     Attributes:
         inherited: The options that came from environment variables, which `flags` need not repeat.
         accepts_environment: True if a run may continue in an environment that differs from its original one.
+        is_temporary: True for the private directory of `App.testing`, which exists only inside that block.
     """
 
     data: str = DEFAULT_DATA_DIRECTORY
@@ -39,6 +40,7 @@ class Location:
     inherited: frozenset[str] = frozenset()
     accepts_environment: bool = False
     namespace: str = Factory(current_namespace)
+    is_temporary: bool = False
 
     def accepting_environment(self) -> Location:
         """Return this location for a command that explicitly continues a run in the current environment."""

@@ -16,6 +16,7 @@ from attrs import frozen
 
 from graft.app.flows.validated_params import param_types
 from graft.errors import GraftError, UsageError
+from graft.plan.apps import app_base
 from graft.sdk.calls import notify
 from graft.sdk.messages import Program, pop_message
 from graft.sdk.processes import child_command, host_state
@@ -43,6 +44,9 @@ class LoadedFlow:
         path = path.absolute() if path and path.is_file() else None
         base, types = compiled.base.absolute(), param_types(compiled)
         schedules = tuple(schedule.name for schedule in compiled.schedules)
+        if function is not None and function.app is not None:
+            base = Path(app_base(function.app.name, function.app.release))
+            schedules = ()  # Its workers register them.
         is_object = function is not None
         program = Program(
             compiled.plan, base, path, compiled.retention, is_object, param_types=types, schedules=schedules
@@ -62,6 +66,14 @@ def load_flow(flow: object) -> LoadedFlow:
     if loaded.warnings:
         _warn_once(loaded.warnings)
     return loaded
+
+
+def compile_app_flow(flow: FlowFunction) -> Compiled:
+    """Compile a flow for its app to register, and report its warnings. Raises InvalidFlow."""
+    from graft.app.flows.flow_objects import compile_object
+
+    load_flow(flow)
+    return compile_object(flow)
 
 
 _warn_once = lru_cache(MAX_CACHED)(notify)

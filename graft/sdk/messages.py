@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from attrs import astuple, frozen
 
+from graft.plan.apps import split_app_base
 from graft.plan.python_types import ANY, PythonType
 
 if TYPE_CHECKING:
@@ -49,6 +50,11 @@ class Program:
     is_deployed: bool = False  # the service already has `base`
     param_types: PythonType = ANY
     schedules: tuple[str, ...] = ()  # the names of those that it declares
+
+    @property
+    def is_app(self) -> bool:
+        """Whether the flow belongs to an app, whose workers have its code."""
+        return split_app_base(str(self.base)) is not None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _load_program, (self._pickled,)

@@ -82,7 +82,7 @@ class _EventLoop:
 
     def mailbox(self) -> Mailbox:
         schedule: Callable[..., object]
-        if _is_trio():
+        if is_trio():
             import trio
 
             send, receive = trio.open_memory_channel[Any](math.inf)
@@ -141,7 +141,7 @@ class _EventLoop:
             return None
 
 
-def _is_trio() -> bool:
+def is_trio() -> bool:
     """Return whether the caller is a Trio task. An asyncio task may be running inside one, under trio-asyncio."""
     with suppress(KeyError, AttributeError, RuntimeError):
         return sys.modules["asyncio"].current_task() is None

@@ -495,8 +495,25 @@ def task(function: Any = None, /, **keys: Any) -> Any:
     return decorate if function is None else decorate(function)
 
 
+class FlowOwner(Protocol):
+    """The `graft.App` that a flow belongs to."""
+
+    name: str
+
+    @property
+    def release(self) -> str: ...
+    @property
+    def directory(self) -> Path: ...
+    @property
+    def namespace(self) -> str: ...
+    @property
+    def location(self) -> Any: ...
+
+
 class FlowFunction:
     """A function decorated with `flow`. Calling it runs it, or declares a sub-flow inside another flow."""
+
+    app: FlowOwner | None = None  # set by `@app.flow`
 
     def __init__(self, function: Callable[..., Any], keys: dict[str, Argument]) -> None:
         if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):

@@ -1,0 +1,187 @@
+"""Entering and leaving an app, with `with` or `async with`, for real or in a test.
+
+As in the library, the code is written once, as coroutines that take a `Waiter`.
+
+A test is an outer entry with a private location. If the code under test enters the app too, as a web framework's
+lifespan does, the test's worker is replaced by one on that code's event loop until it leaves.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import threading
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+from graft.app.location import Location
+from graft.errors import UsageError
+from graft.guest.worker_thread import Loop, WorkerThread, current_loop
+from graft.sdk.apps import EnteredApp, entered_apps
+from graft.sdk.calls import post
+from graft.sdk.processes import engines
+from graft.sdk.waiters import BLOCKING, Waiter
+
+if TYPE_CHECKING:
+    from graft.guest.app import App
+
+
+class Presence:
+    """The state of one app in this process."""
+
+    def __init__(self, app: App) -> None:
+        self._app = app
+        self._lock = threading.Lock()
+        self._entry: EnteredApp | None = None  # set while the app is entered or under test
+        self._worker: WorkerThread | None = None
+        self._is_in_block = False  # inside `with app`, as opposed to only `with app.testing()`
+        self._test_loop: Loop = None
+        self._was_entered_by_parent = False
+        _presences.add(self)
+
+    @property
+    def is_entered(self) -> bool:
+        return self._entry is not None
+
+    def location(self) -> Location | None:
+        """Return the location in which the app was entered, if it is. Raises UsageError after a fork."""
+        if self._was_entered_by_parent:
+            raise UsageError(
+                f"the app {self._app.name} was entered before this process was forked, and its worker stayed behind",
+                hint="enter the app after forking, for example in Gunicorn's `post_worker_init` hook",
+            )
+        return None if self._entry is None else self._entry.location
+
+    async def enter(self, waiter: Waiter, location: Location | None = None) -> None:
+        """Start a worker, and wait until its release is registered."""
+        with self._lock:
+            if self._is_in_block:
+                hint = "enter it once per process, for example in the lifespan of the web application"
+                raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
+            is_tested = self._entry is not None
+            if not is_tested:
+                self._register(location or self._app.configured_location())
+            self._is_in_block = True
+        try:
+            if not is_tested:
+                await self._start_worker(waiter, _loop_for(waiter))
+            elif waiter is not BLOCKING:
+                await self._replace_worker(waiter, current_loop())
+        except BaseException:
+            self._is_in_block = False
+            if not is_tested:
+                self._unregister()
+            raise
+
+    async def leave(self, waiter: Waiter) -> None:
+        """Drain the worker, and wait for it to stop even if the caller is cancelled."""
+        if not self._is_in_block or self._entry is None:
+            return  # This is a fork of the process that entered.
+        if self._entry.location.is_temporary:
+            self._is_in_block = False
+            if waiter is not BLOCKING:
+                await self._replace_worker(waiter, self._test_loop)
+            return
+        try:
+            await self._stop_worker(waiter, self._app.drain_seconds)
+        finally:
+            self._unregister()
+
+    def cancel_steps(self) -> None:
+        """Stop the worker without draining, or cut its drain short. Any thread may call this."""
+        if (worker := self._worker) is not None:
+            worker.request_stop(0)
+
+    async def start_test(self, waiter: Waiter) -> None:
+        """Enter the app in a new temporary directory, which the library's engine process owns."""
+        with self._lock:
+            if self._entry is not None:
+                hint = "enter `app.testing()` first, and only once at a time; the app can be entered inside it"
+                raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
+            namespace = self._app.namespace
+            location = Location(tempfile.mkdtemp(prefix="graft-test-"), namespace=namespace, is_temporary=True)
+            self._register(location)
+        self._test_loop = _loop_for(waiter)
+        try:
+            post(location, "ping")  # The engine starts while the worker does.
+            await self._start_worker(waiter, self._test_loop)
+        except BaseException:
+            await self.end_test(waiter)
+            raise
+
+    async def end_test(self, waiter: Waiter) -> None:
+        """Cancel the running steps, and delete the engine with its runs."""
+        if self._entry is None:
+            return  # This is a fork of the process that entered.
+        location = self._entry.location
+        try:
+            await self._stop_worker(waiter, 0)
+        finally:
+            self._unregister()
+            engines.kill(location)
+            shutil.rmtree(location.data, ignore_errors=True)
+
+    def _register(self, location: Location) -> None:
+        self._entry = EnteredApp(self._app.name, location, self._app.flows, self._is_on_loop)
+        self._was_entered_by_parent = False
+        entered_apps.append(self._entry)
+
+    def _unregister(self) -> None:
+        if self._entry is not None:
+            entered_apps.remove(self._entry)
+        self._entry = None
+        self._is_in_block = False
+
+    def _is_on_loop(self) -> bool:
+        worker = self._worker
+        return worker is not None and worker.is_on_loop()
+
+    async def _start_worker(self, waiter: Waiter, loop: Loop) -> None:
+        assert self._entry is not None, "the app is registered first, since a task may start before this returns"
+        self._worker = WorkerThread(self._app, self._entry.location, loop)
+        try:
+            await self._worker.wait_started(waiter)
+        except BaseException:
+            await self._stop_worker(waiter, self._app.drain_seconds)
+            raise
+
+    async def _stop_worker(self, waiter: Waiter, drain_seconds: float) -> None:
+        if self._worker is not None:
+            try:
+                await self._worker.stop(waiter, drain_seconds)
+            finally:
+                self._worker = None
+
+    async def _replace_worker(self, waiter: Waiter, loop: Loop) -> None:
+        if self._worker is not None and self._worker.loop is loop:
+            return
+        try:
+            await self._stop_worker(waiter, self._app.drain_seconds)
+        except BaseException:
+            # The caller was cancelled, but the test goes on and still needs a worker.
+            if self._entry is not None:
+                self._worker = WorkerThread(self._app, self._entry.location, self._test_loop)
+            raise
+        await self._start_worker(waiter, loop)
+
+    def forget_after_fork(self) -> None:
+        """Reset this state in a new child process, which has none of its parent's threads."""
+        self._lock = threading.Lock()
+        self._was_entered_by_parent |= self._entry is not None
+        self._entry = None
+        self._worker = None
+        self._is_in_block = False
+
+
+def _loop_for(waiter: Waiter) -> Loop:
+    return None if waiter is BLOCKING else current_loop()
+
+
+def _forget_after_fork() -> None:
+    for presence in _presences:
+        presence.forget_after_fork()
+
+
+_presences: Final[WeakSet[Presence]] = WeakSet()
+os.register_at_fork(after_in_child=_forget_after_fork)

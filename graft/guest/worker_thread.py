@@ -1,0 +1,207 @@
+"""The background thread in which Trio runs an app's worker and its connection.
+
+The thread also imports the worker and compiles the flows, so that entering does not block the app's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
+import logging
+import os
+import tempfile
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import trio
+from attrs import evolve
+
+from graft.app.location import Location
+from graft.errors import GraftError
+from graft.sdk.waiters import BLOCKING, Waiter, is_trio
+
+if TYPE_CHECKING:
+    from graft.guest.app import App
+    from graft.guest.attachment import Attachment, ReleaseOffer
+
+Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
+"""The event loop for async tasks. None stands for a background asyncio loop."""
+
+RESTART_SECONDS: Final = 5.0  # after the worker has failed
+EXIT_SECONDS: Final = 3.0  # how long an exiting process waits for a worker to report, in addition to its drain
+
+logger = logging.getLogger("graft.app")
+
+
+def current_loop() -> Loop:
+    """Return the event loop that runs the calling task."""
+    return trio.lowlevel.current_trio_token() if is_trio() else asyncio.get_running_loop()
+
+
+class WorkerThread:
+    """A worker of an app, which starts at once. It is restarted if it fails after it has first attached."""
+
+    def __init__(self, app: App, location: Location, loop: Loop) -> None:
+        self.loop = loop
+        self._app = app
+        self._location = location
+        self._loop_thread = None if loop is None else threading.get_ident()
+        self._started: Future[None] = Future()
+        self._stopped: Future[None] = Future()
+        self._lock = threading.RLock()  # A signal handler may request a stop.
+        self._drain_seconds: float | None = None  # set once a stop is requested
+        self._wake: Callable[[], object] | None = None  # makes the thread read `_drain_seconds`
+        self._thread = threading.Thread(target=self._run, name=f"graft app {app.name}", daemon=True)
+        _running.add(self)
+        self._thread.start()
+
+    # The app's side
+
+    def is_on_loop(self) -> bool:
+        """Return whether the calling thread runs the app's async tasks."""
+        return threading.get_ident() == self._loop_thread
+
+    async def wait_started(self, waiter: Waiter) -> None:
+        """Wait until the release is registered, or raise the error that prevented it."""
+        await _wait(waiter, self._started)
+        self._started.result()
+
+    def request_stop(self, drain_seconds: float) -> None:
+        """Begin to drain. A later call with 0 seconds cancels the remaining steps."""
+        with self._lock:
+            if self._drain_seconds is None or not drain_seconds:
+                self._drain_seconds = drain_seconds
+            if self._wake is not None:
+                with suppress(trio.RunFinishedError):
+                    self._wake()
+
+    async def stop(self, waiter: Waiter, drain_seconds: float) -> None:
+        """Drain, and wait for the thread to end. Cancellation is raised afterwards, and Ctrl-C cancels the steps."""
+        self.request_stop(drain_seconds)
+        if waiter is BLOCKING:
+            try:
+                self._stopped.result()
+            except BaseException:
+                self._abandon(0)
+                raise
+        elif is_trio():
+            with trio.CancelScope(shield=True):
+                await _wait(waiter, self._stopped)
+        else:
+            await _wait_despite_cancellation(self._stopped)
+        self._thread.join()
+
+    def _abandon(self, drain_seconds: float) -> None:
+        """Stop, and wait for a limited time, because the steps may depend on an event loop that no longer runs."""
+        self.request_stop(drain_seconds)
+        self._thread.join(drain_seconds + EXIT_SECONDS)
+
+    def stop_at_exit(self) -> None:
+        self._abandon(self._app.drain_seconds if self.loop is None and not self._location.is_temporary else 0)
+
+    # The thread's side
+
+    def _run(self) -> None:
+        try:
+            offer = self._app.offer()
+            if self._location.is_temporary:
+                offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
+            trio.run(self._serve_until_stopped, offer)
+        except BaseException as error:
+            if self._started.done():
+                logger.exception("The worker of the app %s failed", self._app.name)
+            else:
+                self._started.set_exception(_root_cause(error))
+        finally:
+            if not self._started.done():
+                self._started.set_exception(GraftError(f"the app {self._app.name} was left before it had started"))
+            _running.discard(self)
+            self._stopped.set_result(None)
+
+    async def _serve_until_stopped(self, offer: ReleaseOffer) -> None:
+        while self._drain_seconds is None:
+            try:
+                await self._serve(offer)
+            except Exception:
+                if not self._started.done():
+                    raise
+                logger.exception("The worker of the app %s failed, and will be restarted", self._app.name)
+            with trio.move_on_after(RESTART_SECONDS):
+                await self._wait_for(lambda: self._drain_seconds is not None)
+
+    async def _serve(self, offer: ReleaseOffer) -> None:
+        from graft.guest.attachment import Attachment
+        from graft.guest.connections import connect
+        from graft.guest.worker import open_guest_worker
+
+        guest = self._app.guest(self.loop, is_guarded=self._location.is_temporary)
+        with tempfile.TemporaryDirectory(prefix="graft-app-", ignore_cleanup_errors=True) as directory:
+            attachment = Attachment(offer, partial(connect, self._location), Path(directory))
+            async with open_guest_worker(guest, attachment.worker_settings()) as worker, trio.open_nursery() as nursery:
+                nursery.start_soon(self._drain_when_stopped, attachment, nursery.cancel_scope)
+                await nursery.start(attachment.run, worker)
+                if not self._started.done():
+                    self._started.set_result(None)
+
+    async def _drain_when_stopped(self, attachment: Attachment, serving: trio.CancelScope) -> None:
+        await self._wait_for(lambda: self._drain_seconds is not None)
+        if seconds := self._drain_seconds:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._cancel_drain_on_request, nursery.cancel_scope)
+                await attachment.drain(seconds)
+                serving.cancel()
+        await attachment.drain(0)
+        serving.cancel()
+
+    async def _cancel_drain_on_request(self, draining: trio.CancelScope) -> None:
+        await self._wait_for(lambda: self._drain_seconds == 0)
+        draining.cancel()
+
+    async def _wait_for(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition that `request_stop` may change. Only one task may wait at a time."""
+        while True:
+            changed = trio.Event()
+            with self._lock:
+                if condition():
+                    return
+                self._wake = partial(trio.lowlevel.current_trio_token().run_sync_soon, changed.set)
+            await changed.wait()
+
+
+async def _wait(waiter: Waiter, future: Future[None]) -> None:
+    mailbox = waiter.mailbox()
+    future.add_done_callback(mailbox.put)
+    await mailbox.get()
+
+
+async def _wait_despite_cancellation(future: Future[None]) -> None:
+    """Wait under asyncio, and raise any cancellation at the end."""
+    done = asyncio.wrap_future(future)
+    cancellation = None
+    while not done.done():
+        try:
+            await asyncio.shield(done)
+        except asyncio.CancelledError as error:  # noqa: ASYNC103 - raised below
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    return _root_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+def _stop_at_exit() -> None:
+    for worker in list(_running):
+        worker.stop_at_exit()
+
+
+_running: Final[set[WorkerThread]] = set()
+os.register_at_fork(after_in_child=_running.clear)
+# An `atexit` hook would be too late: by then thread pools refuse work, and tasks would fail instead of moving.
+threading._register_atexit(_stop_at_exit)  # type: ignore[attr-defined]
