@@ -6,12 +6,11 @@ This module holds the declarations. `presence` has the state of an app that is e
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Mapping
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from graft.app.current_namespace import current_namespace
 from graft.app.location import Location
@@ -29,15 +28,12 @@ if TYPE_CHECKING:
     from graft.guest.attachment import ReleaseOffer
     from graft.guest.worker import AroundStep, Guest
     from graft.guest.worker_thread import Loop
-    from graft.usercode.context import Context
     from graft_dsl.python.steps import FlowFunction
 
 DEFAULT_MAX_STEPS: Final = 32
 DEFAULT_DRAIN_SECONDS: Final = 20.0  # Gunicorn and Kubernetes kill a process 30 seconds after asking it to stop.
 
 Wrapper = TypeVar("Wrapper", bound="AroundStep")
-    "Wrapper", bound="Callable[[Context], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]"
-)
 
 
 class App:
