@@ -3,6 +3,7 @@
 import pytest
 
 from graft.engine.commands import (
+    AttemptId,
     CancelRun,
     ConfirmEnded,
     DeployFlow,
@@ -250,7 +251,7 @@ def test_only_unused_releases_are_forgotten():
 def paying(**options):
     shop = started(flow(once("pay", **options)))
     effect = shop.attempts[out(shop, "pay")]
-    return shop, (*effect.key, effect.token)
+    return shop, AttemptId(*effect.key, effect.token)
 
 
 def confirm(shop, attempt, app="shop"):
@@ -275,7 +276,7 @@ def test_a_negative_check_waits_for_the_worker(lose):
     assert shop.step("pay").reason.startswith(WORKER_MAY_STILL_RUN)
     assert shop.state.meta.unconfirmed == ()
     confirm(shop, attempt, "other")
-    confirm(shop, (*attempt[:3], attempt[3] + 1))
+    confirm(shop, attempt._replace(token=attempt.token + 1))
     assert names(shop) == []
     confirm(shop, attempt)
     shop.settle(out(shop, "check"), "skipped")

@@ -5,7 +5,9 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
+from statistics import median_low
 from types import SimpleNamespace
 from typing import Any
 
@@ -26,7 +28,7 @@ from graft.service.maintenance.store_space import SpaceMonitor
 from graft.statuses import STORE_FULL
 from graft.storage import MemoryStore
 from graft.storage.batches import Quota
-from graft.storage.space import Level
+from graft.storage.space import Level, level_of
 from graft_dsl import compile_text
 from tests.cluster.members import CONFIG, Cluster, Node, is_final, open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401
@@ -122,11 +124,17 @@ async def fill(cluster: Cluster, node: Node) -> NoRoom:
     async def start() -> str:
         if next(starts) % 10 == 0:
             await written(cluster)
+            await until(partial(is_level_known, cluster, await cluster.leader()))
         return await cluster.start(FILL, node, x="x" * 2_000)
 
     error = await until_refused(start)
     await written(cluster)
     return error
+
+
+def is_level_known(cluster: Cluster, leader: Node) -> bool:
+    """Return whether the leader has heard how full most stores are. Until then it accepts runs, and may overshoot."""
+    return leader.member.space.level >= median_low(level_of(node.member.space.usage()) for node in cluster.running)
 
 
 async def written(cluster: Cluster) -> None:
