@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from graft.api.wire import RECORDS, pack, unpack
 from graft.engine import commands
 from graft.engine.commands import StartRun
+from graft.plan.apps import APPS_SINCE
 from graft.plan.calls import ASYNC_FLOWS_SINCE
 
 
@@ -55,6 +56,11 @@ RPCS: Final = {
     "remove": Rpc("Workflows", "Remove"),
     "cached": Rpc("Workflows", "Cached"),
     "uncache": Rpc("Workflows", "Uncache"),
+    # Replay checks
+    "check_run": Rpc("Workflows", "CheckRun", since=APPS_SINCE, is_slow=True),
+    "app_runs": Rpc("Workflows", "AppRuns", since=APPS_SINCE),
+    "replay_outline": Rpc("Workflows", "OutlineReplay", since=APPS_SINCE),
+    "trial_input": Rpc("Workflows", "ReadTrial", since=APPS_SINCE),
     # Schedules
     "schedules": Rpc("Workflows", "Schedules"),
     "set_schedules": Rpc("Workflows", "SetSchedules"),

@@ -32,6 +32,7 @@ from graft.api.membership import (
     RegionLoss,
     RegionReport,
 )
+from graft.api.replay_checks import NeededFunction, ReplayOutline, RunCheck, TrialInput
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
@@ -80,6 +81,7 @@ RECORDS: Final[tuple[type, ...]] = (
     QuotaView,
     CallView,
     *(PublishedView, ReplyView, StreamItem, StreamPage),
+    *(RunCheck, NeededFunction, ReplayOutline, TrialInput),
 )
 
 

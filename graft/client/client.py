@@ -59,6 +59,7 @@ from graft.api.interaction import (
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.api.replay_checks import ReplayOutline, RunCheck, TrialInput
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_monitor import RunMonitor
@@ -90,7 +91,7 @@ from graft.client.streams import Watch, find_page, find_runs, open_background_nu
 from graft.client.trio_thread import TrioThread
 from graft.errors import AbsentValue, GraftError, UnknownRun, too_old
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
-from graft.plan import Plan
+from graft.plan import Plan, encode
 from graft.plan.deployment import TIMESTAMPED_SINCE, DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
@@ -823,6 +824,29 @@ class Client:
     @remote
     async def quota(self) -> QuotaView:
         """Return the usage and quotas of the namespace."""
+
+    # Replay checks, which change nothing but require the author role
+
+    async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck:
+        """Replay an unfinished run on the connected member, with its own code or as `upgrade` would with `plan`.
+
+        Raises:
+            RunConflict: If the run belongs to an app, or the member does not run steps.
+        """
+        encoded = b"" if plan is None else encode(plan)
+        return cast("RunCheck", await self._request("check_run", run_id=run_id, plan=encoded, base=base))
+
+    @remote
+    async def app_runs(self, app: str) -> Sequence[str]:
+        """List the ids of an app's unfinished runs and hooks. Raises UnknownFlow if the app has never run here."""
+
+    @remote
+    async def replay_outline(self, run_id: str) -> ReplayOutline:
+        """Return the async flows of an app's run that must replay, and the functions that it may still call."""
+
+    @remote
+    async def trial_input(self, run_id: str, scope: int, start: int) -> TrialInput:
+        """Return the params of an async flow in an app's run, with a page of its history from the index `start`."""
 
     # Credentials of the HTTP API, which require the operator role
 

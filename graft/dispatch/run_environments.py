@@ -254,6 +254,8 @@ class RunEnvironments(Stage, MemberObserver):
     def prepare(self, attempt: Attempt) -> Wait | None:
         assignment = attempt.assignment
         root = root_run_id(assignment.run_id)
+        if root in self._orphans and assignment.trial_base is not None:
+            return None  # A replay check does not continue the run, so this process's environment will do.
         if root in self._orphans and self.is_standalone:  # the engine woke it, for example to cancel it for a newer run
             self._adopt_if_unchanged(root, [binding.environment for binding in self._bindings.values()])
             if root in self._orphans:

@@ -30,6 +30,7 @@ QUALIFIED_FIELDS: Final = {
     "ItemsSucceeded": ("run_id",),
     "MomentView": ("run_id",),
     "ResourceView": ("name", "holders"),
+    "RunCheck": ("run_id",),
     "RunOutline": ("view",),
     "RunSummary": _RUN,
     "RunView": (*_RUN, "plan", "hooks", "added", "templates"),

@@ -76,6 +76,9 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
             request.id, request.name, request.roles, request.lifetime_seconds
         ),
         "Act": lambda service, request: service.submit(_decode_operation(request)),
+        "CheckRun": lambda service, request: service.check_run(
+            request.run_id, decode_untrusted_plan(request.plan) if request.plan else None, request.base
+        ),
         "Remove": _remove,
         "DeployFlow": _deploy,
         "SetSchedules": _set_schedules,

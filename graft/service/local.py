@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
+    from graft.api.replay_checks import RunCheck
     from graft.api.resources import QuotaView
     from graft.api.runs import (
         EventView,
@@ -366,6 +367,13 @@ class LocalService(StateReader):
                 await runs.choose_keys(run_id, keys, reason, force=force, by=user)
             case _:
                 assert_never(operation)
+
+    async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck:
+        runs = await self._current_runs()
+        if plan is not None:
+            plan = self._confine(plan)
+            await self._accept_base(base)
+        return self._local(await runs.check_run(self._stored(run_id), plan, base))
 
     def _check_flow_directory(self, run_id: str) -> None:
         """Raise RunConflict if the flow directory is gone, because the next step would fail and trigger compensation.

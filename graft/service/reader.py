@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection
     from graft.api.membership import MemberView
+    from graft.api.replay_checks import ReplayOutline, TrialInput
     from graft.api.resources import CachedView, ResourceView
     from graft.api.runs import (
         ArtifactView,
@@ -222,6 +223,15 @@ class StateReader(ABC):
 
     async def inbox(self) -> Sequence[InboxItem]:
         return self._local(self._history.inbox(self._now(), self.namespace))
+
+    async def app_runs(self, app: str) -> Sequence[str]:
+        return self._local(self._history.replays.app_runs(self._stored(app), self.namespace))
+
+    async def replay_outline(self, run_id: str) -> ReplayOutline:
+        return self._history.replays.outline(self._stored(run_id))
+
+    async def trial_input(self, run_id: str, scope: int, start: int) -> TrialInput:
+        return self._history.replays.trial_input(self._stored(run_id), scope, start)
 
     async def resources(self) -> Sequence[ResourceView]:
         return self._local(self._history.resources(self.namespace))

@@ -89,6 +89,7 @@ from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
     from graft.api.deployments import DeploymentView
+    from graft.api.replay_checks import RunCheck
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.deliveries import DeliveryLog
     from graft.service.triggers.firing import Firing
@@ -497,6 +498,12 @@ class Runs(RunReader):
             if any(step.status == "uncertain" and step.job and step.ending for step in self._steps_of(run)):
                 hint = f"see `graft explain {run_id}`; once the step is resolved, repeat the upgrade"
                 raise RunConflict(f"a job of run {run_id} has to stop, and that could not be confirmed", hint=hint)
+
+    async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck:
+        """Replay an unfinished run with its own code, or with that of `plan` and `base`, and record nothing."""
+        from graft.service.replay_checks import check_run  # lazy: `graft run` does not need it
+
+        return await check_run(self._host, self._run(run_id), plan, base)
 
     async def resolve(
         self, run_id: str, path: str, answer: str, result: str = "", reason: str = "", *, by: str = ""

@@ -1,4 +1,4 @@
-"""The replay check of an upgrade: a *trial* activation of each async flow that would continue, with the new code.
+"""Replay checks: a *trial* activation of each async flow of a run, before an upgrade or for `graft check --live`.
 
 A trial takes the same path to a worker as any attempt, so it has the run's user, environment and secret params. Its
 outcome is not recorded, and its output is discarded. The journal of a finished run is first rewound as for a retry.
@@ -10,25 +10,29 @@ meantime and the new code disagrees with that, the real replay parks it.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from graft.engine.commands import UpgradeRun
 from graft.engine.driver.activations import JournalReader, page_variable, requested_page
-from graft.engine.driver.host import Host
 from graft.engine.driver.state.values import Lookup, Values
+from graft.engine.driver.state.view import StateView
 from graft.engine.graph import BlockGraph, plan_graph
-from graft.engine.journal import Journal
+from graft.engine.journal import Entry, Journal
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals
 from graft.engine.operations.rewind import rewind
-from graft.engine.records import NONE, UNDO, History, Run, Scope, Step
+from graft.engine.records import NONE, UNDO, History, Scope, Step
 from graft.plan import ErrorRecord, Param, Plan
-from graft.plan.calls import JOURNAL, JournalPage
+from graft.plan.calls import HISTORY_VERSION, JOURNAL, JournalPage
 from graft.plan.spilled import decode_stored
 from graft.statuses import FINAL
 
+if TYPE_CHECKING:
+    from graft.engine.driver.host import Host
+    from graft.worker.assignment import Outcome
 
-class _Replay(NamedTuple):
+
+class Replay(NamedTuple):
     """An async flow that would continue, in the state that its function would start from."""
 
     # The flow's scope, as it is stored.
@@ -52,64 +56,111 @@ class _NewParams(NamedTuple):
 
 async def find_conflict(host: Host, plan: Plan, command: UpgradeRun) -> ErrorRecord | None:
     """Return the error of the first async flow that could not replay its history after an upgrade."""
-    run = host.values.run(command.run)
+    base = command.base or host.values.run(command.run).base
     # The search ends before the first await, because the run may advance during a trial.
-    replays = list(_ContinuingScopes(host, plan, command).replays())
+    replays = list(ContinuingScopes(host, plan, command).replays())
     for replay in replays:
-        error = await _try_replay(host, plan, command, run, replay)
-        if error is not None:
+        outcome = await try_replay(host, replay, plan, base, command.params, is_upgrade=True)
+        if error := trial_error(outcome):
             return error
     return None
 
 
-async def _try_replay(host: Host, plan: Plan, command: UpgradeRun, run: Run, replay: _Replay) -> ErrorRecord | None:
-    """Run the trial of one flow, with each page that it requests. Return its error if it cannot replay."""
+def trial_error(outcome: Outcome) -> ErrorRecord | None:
+    """Return why a trial could not replay its history, or None if it could."""
+    if outcome.adds is not None:
+        # A function that has replayed reports an activation, even if it then fails.
+        return None
+    return outcome.error or ErrorRecord(outcome.status, "the replay was interrupted")
+
+
+def trial_token(generation: int) -> int:
+    """Return a fencing token of a run's next generation, which is so large that no real attempt has it."""
+    return generation << 32 | 1 << 31 | secrets.randbits(31)
+
+
+async def follow_pages(activate: Callable[[int], Awaitable[Outcome]]) -> Outcome:
+    """Run a trial with each page that it requests, and return its last outcome. `activate` takes the page's start."""
+    start: int | None = 0
+    while start is not None:
+        outcome = await activate(start)
+        start = None if outcome.adds is None else requested_page(outcome)
+    return outcome
+
+
+async def try_replay(
+    host: Host, replay: Replay, plan: Plan, base: str, params: bytes | None = None, *, is_upgrade: bool = False
+) -> Outcome:
+    """Run the trial of one flow on this member, with the code of `plan` and `base`, and the run's new `params`."""
     scope = replay.scope
-    journal = replay.journal
-    # The fencing token is one of the next generation, and so large that no real attempt has it.
-    token = run.generation << 32 | 1 << 31 | secrets.randbits(31)
-    params = None
-    if scope.parent_scope == NONE:
-        params = _NewParams(plan.root.params, command.params)
-    reader = JournalReader(host.values, host.view, scope)
+    token = trial_token(host.values.run(scope.run).generation)
+    new_params = None
+    if params is not None and scope.parent_scope == NONE:
+        new_params = _NewParams(plan.root.params, params)
 
-    start = 0
-    while True:
-        page = JournalPage(
-            epoch=0,
-            start=start,
-            length=len(journal.entries),
-            entries=reader.entries(journal, journal.entries, start, is_requested=start > 0),
-            seen=replay.history.seen,
-            seed=replay.history.seed,
-            is_rewound=replay.history.is_rewound,
-            identity=f"trial/{token}",
-            offers_details=True,
-            is_trial=True,
-        )
-        lookup = _TrialLookup(host.values, scope, replay.graph.body[-1], page, params)
-        base = command.base or run.base
+    async def activate(start: int) -> Outcome:
+        page = trial_page(host.values, host.view, replay, start, f"trial/{token}", is_upgrade=is_upgrade)
+        lookup = TrialLookup(host.values, replay, page, new_params)
         assignment = host.orchestrator.assigner.trial(scope, replay.graph.block, plan, base, lookup, token)
-        outcome = await host.try_attempt(assignment)
-        if outcome.adds is None:
-            # A function that has replayed reports an activation, even if it then fails.
-            return outcome.error or ErrorRecord(outcome.status, "the replay was interrupted")
-        requested = requested_page(outcome)
-        if requested is None:
-            return None
-        start = requested
+        return await host.try_attempt(assignment)
+
+    return await follow_pages(activate)
 
 
-class _TrialLookup(Lookup):
+def trial_page(
+    values: Values, view: StateView, replay: Replay, start: int, identity: str, *, is_upgrade: bool = False
+) -> JournalPage:
+    """Return the page of a trial's journal that begins at the index `start`."""
+    journal = replay.journal
+    reader = JournalReader(values, view, replay.scope)
+    return JournalPage(
+        epoch=0,
+        start=start,
+        length=len(journal.entries),
+        entries=reader.entries(journal, journal.entries, start, is_requested=start > 0),
+        seen=replay.history.seen,
+        seed=replay.history.seed,
+        is_rewound=replay.history.is_rewound,
+        identity=identity,
+        offers_details=True,
+        is_trial=True,
+    )
+
+
+def unfinished_flows(values: Values, run: int) -> list[Scope]:
+    """Return the scopes of an unfinished run whose async functions have not ended, outermost first."""
+    root = values.scope(run, 0)
+    if root.history is None and values.graph(root).is_async:
+        # The run waits for its concurrency key.
+        return [root]
+    scopes = []
+    for scope in sorted(values.async_scopes(run), key=lambda scope: scope.no):
+        function = values.step(run, scope.no, values.graph(scope).body[-1])
+        if function is None or function.status not in FINAL:
+            scopes.append(scope)
+    return scopes
+
+
+def current_replay(values: Values, scope: Scope) -> Replay:
+    """Return the replay of a flow as it is now. One that has not started gets the history that it would start with."""
+    graph = values.graph(scope).static
+    journal = values.journal(scope)
+    if journal is not None and scope.history is not None:
+        return Replay(scope, graph, journal.copy(), scope.history)
+    first = len(graph.nodes)
+    journal = Journal(first)
+    journal.append(Entry("start", HISTORY_VERSION, values.run(scope.run).started_wall))
+    return Replay(scope, graph, journal, History(first=first, end=first, swept=first))
+
+
+class TrialLookup(Lookup):
     """The variables of a trial."""
 
-    def __init__(
-        self, values: Values, scope: Scope, ordinal: int, page: JournalPage, params: _NewParams | None
-    ) -> None:
-        super().__init__(values, scope.run, scope.no, ordinal)
+    def __init__(self, values: Values, replay: Replay, page: JournalPage, params: _NewParams | None = None) -> None:
+        super().__init__(values, replay.scope.run, replay.scope.no, replay.graph.body[-1])
         # The value of `JOURNAL`.
         self._page_variable = page_variable(page)
-        # This is None for a sub-flow, which keeps its stored params.
+        # This is None unless an upgrade replaces the stored params, which it never does for a sub-flow.
         self._new_params = params
 
     def __call__(self, name: str) -> Any:
@@ -134,7 +185,7 @@ class _PendingScope(NamedTuple):
     block: int
 
 
-class _ContinuingScopes:
+class ContinuingScopes:
     """A search for the async scopes that keep their history. It mirrors `graft.engine.operations.upgrade`."""
 
     def __init__(self, host: Host, plan: Plan, command: UpgradeRun) -> None:
@@ -154,6 +205,8 @@ class _ContinuingScopes:
         self._touched: dict[int, set[int]] = {}
         # By scope, the ordinal of the step that the user named, or of the step that contains it.
         self._named: dict[int, int] = {}
+        # True once the search has met an async flow whose shape the engine would not let the upgrade change.
+        self.is_rejected = False
 
         for step in host.view.steps_of(command.run):
             self._steps.setdefault(step.scope, {})[step.ordinal] = step
@@ -183,14 +236,14 @@ class _ContinuingScopes:
             ordinal = scope.parent_ordinal
         return lineage
 
-    def replays(self) -> Iterator[_Replay]:
+    def replays(self) -> Iterator[Replay]:
         """Yield the async flows that continue and have calls to replay, outermost first."""
         # The list grows during the loop, by the scopes inside each that continue too.
         pending = [_PendingScope(self._scope(0), self._blocks[0], 0)]
         for scope, new, block in pending:
             old = self._values.graph(scope)
             if old.is_async != new.is_async or (old.is_async and len(old.static.nodes) != len(new.nodes)):
-                # The engine rejects this upgrade.
+                self.is_rejected = True
                 continue
 
             if scope.history is None or old.journal is None:
@@ -260,17 +313,17 @@ class _ContinuingScopes:
 
     def _live_replay(
         self, scope: Scope, graph: BlockGraph, journal: Journal, history: History
-    ) -> tuple[_Replay | None, list[int]]:
+    ) -> tuple[Replay | None, list[int]]:
         """Return the replay of a flow in an unfinished run, unless its function has ended, and its continuing calls."""
         continuing = [ordinal for ordinal, step in self._calls(scope).items() if self._can_continue(step)]
         function = self._steps.get(scope.no, {}).get(graph.body[-1])
         if function is None or function.status in FINAL:
             return None, continuing
-        return _Replay(scope, graph, journal.copy(), history), continuing
+        return Replay(scope, graph, journal.copy(), history), continuing
 
     def _rewound_replay(
         self, scope: Scope, graph: BlockGraph, journal: Journal, history: History
-    ) -> tuple[_Replay | None, list[int]]:
+    ) -> tuple[Replay | None, list[int]]:
         """Return the replay of a flow in a finished run, rewound as for a retry, and the calls that are reopened."""
         calls = self._calls(scope)
         rerun: set[int] = set()
@@ -289,4 +342,4 @@ class _ContinuingScopes:
 
         rewound = rewind(journal, calls, failed_at, rerun, self._can_continue, self._values.clock)
         history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
-        return _Replay(scope, graph, journal.copy(rewound.entries), history), sorted(rewound.reopened)
+        return Replay(scope, graph, journal.copy(rewound.entries), history), sorted(rewound.reopened)

@@ -50,6 +50,7 @@ from graft.errors import StoreCorrupt, UnknownRun, unknown_step
 from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to
 from graft.plan import Node
+from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.queries.artifacts import list_artifacts
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
@@ -81,6 +82,7 @@ if TYPE_CHECKING:
     from graft.raft.driver.overlay import Overlay
     from graft.service.queries.anomalies.assessor import Assessor
     from graft.service.queries.inspection.inspector import Inspector
+    from graft.service.queries.replays import ReplayReader
 
 MAX_INBOX = 1000
 MAX_CACHED = 10_000
@@ -246,6 +248,12 @@ class RunReader:
         from graft.service.queries.anomalies.assessor import Assessor  # lazy: most commands do not need it
 
         return Assessor(self._view, self._values, lambda: self.candidates, self._checkpoint)
+
+    @cached_property
+    def replays(self) -> ReplayReader:
+        from graft.service.queries.replays import ReplayReader  # lazy: most commands do not need it
+
+        return ReplayReader(self._view, self._values, self._run)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""
@@ -455,6 +463,7 @@ def history_of(data: Path, store: DiskReader, replay: tuple[Engine, Overlay] | N
     """Read an open store together with the result of `replay_unapplied`."""
     engine, view = (Engine(), StateView(store)) if replay is None else (replay[0], StateView(store, replay[1]))
     values = Values(engine, view)
+    values.cipher = SecretCipher(file=data / KEY_FILE)
     paths = values.paths
     history = RunReader(
         view, values, paths, WaitInspector(engine, paths) if replay else StoredWaitInspector(store, view, paths)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 import msgspec
 
-from graft.api.runs import InboxItem
+from graft.api.runs import END_CURSOR, InboxItem
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import display_reason
 from graft.engine.driver.state.values import Values
@@ -36,6 +37,7 @@ KEYS_REVIEW: Final = (
     "or else `new`"
 )
 MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, send it again"
+MAX_RECENT_BATCHES: Final = 500  # of a run's events, which are searched for the time at which a step was parked
 
 
 def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
@@ -73,6 +75,24 @@ def paused_firings(view: StateView) -> Iterator[InboxItem]:
             yield InboxItem("", trigger.flow, unqualified(trigger.name), "trigger", display_reason(PAUSED), since)
 
 
+def _parked_items(view: StateView, paths: Paths, run: Run, steps: Iterable[Step]) -> Iterator[InboxItem]:
+    """Yield the items of a run's parked steps. Each dates from its parking, if that is a recent event."""
+    undated = {(step.scope, step.ordinal, step.status): step for step in steps}
+
+    def item(step: Step, since: int) -> InboxItem:
+        path = paths.path(run.no, step.scope, step.ordinal)
+        return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since)
+
+    for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
+        for event in batch.events:
+            if (step := undated.pop((event.scope, event.ordinal, event.kind), None)) is not None:
+                yield item(step, batch.wall)
+        if not undated:
+            return
+    for step in undated.values():
+        yield item(step, step.started_wall)
+
+
 def waiting_steps(
     view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
 ) -> Iterator[InboxItem]:
@@ -85,6 +105,7 @@ def waiting_steps(
     meta = view.meta()
     offset = meta.clock_offset
     stranded = defaultdict[tuple[int, str], list[Step]](list)
+    parked = defaultdict[int, list[Step]](list)
     for step in steps:
         if step.status not in BLOCKED:
             continue
@@ -125,12 +146,15 @@ def waiting_steps(
             stranded[run.no, step.reason].append(step)
         elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
             continue  # its check is still running
-        elif step.status == "uncertain" or State.is_parked(step):
-            kind = "doubt" if step.status == "uncertain" else "parked"
+        elif step.status == "uncertain":
             scope, reason, returns = values.scope(run.no, step.scope), step_reason(view, step), ""
-            if kind == "doubt" and scope.of == NONE:  # an undo has no result
+            if scope.of == NONE:  # an undo has no result
                 returns = expected_result(values.graph(scope).block, paths.node(scope, step.ordinal))
-            yield InboxItem(run.id, run.name, paths.path(*key), kind, reason, step.started_wall, returns=returns)
+            yield InboxItem(run.id, run.name, paths.path(*key), "doubt", reason, step.started_wall, returns=returns)
+        elif State.is_parked(step):
+            parked[run.no].append(step)
+    for no, group in parked.items():
+        yield from _parked_items(view, paths, values.run(no), group)
     for (no, reason), group in stranded.items():
         run, first = values.run(no), min(group, key=lambda step: (step.scope, step.ordinal))
         others = f" (also {counted(len(group) - 1, 'other step')})" if len(group) > 1 else ""

@@ -19,6 +19,7 @@ from graft.api.timestamps import iso
 from graft.engine.driver.state.reasons import brief_value, plain_reason
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import Run, decode_record, run_key
+from graft.engine.state import State
 from graft.errors import ExpressionError, UsageError
 from graft.expressions import Tree, compile_tree, walk
 from graft.ids import HOOK_MARK
@@ -27,6 +28,7 @@ from graft.plan import ErrorRecord
 from graft.plan.codec import frozen as without_lists
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
 from graft.plan.tags import displayed
+from graft.statuses import FINAL
 
 _WORD: Final = re.compile(r"\w+")
 MAX_TEXT: Final = 20_000  # searchable characters per run, and again for its causes
@@ -93,13 +95,19 @@ def run_details(view: StateView, run: Run) -> RunDetails:
 
 
 def run_causes(view: StateView, run: Run) -> str:
-    """Return the searchable text of the errors in a run, with their causes, including the tolerated ones."""
-    errors = [*([] if run.error is None else [run.error]), *_tolerated_errors(view, run)]
+    """Return the searchable text of the errors in a run, with their causes, including tolerated and parked ones."""
+    errors = [*([] if run.error is None else [run.error]), *_tolerated_errors(view, run), *_parked_errors(view, run)]
     for error in errors:  # the list grows, since causes can nest too deeply for recursion
         errors += error.cause
     # Titles come first, so that long tracebacks cannot displace them.
     texts = [*(f"{error.type} {error.title}" for error in errors), *(error.detail for error in errors)]
     return " ".join(dict.fromkeys(texts))[:MAX_TEXT]
+
+
+def _parked_errors(view: StateView, run: Run) -> list[ErrorRecord]:
+    """Return the errors of the steps that have given up and wait for a user."""
+    steps = () if run.status in FINAL else islice(view.live_steps(run.no), MAX_CAUSE_ROWS)
+    return [step.error for step in steps if step.error is not None and State.is_parked(step)]
 
 
 def _tolerated_errors(view: StateView, run: Run) -> list[ErrorRecord]:

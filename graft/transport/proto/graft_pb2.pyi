@@ -62,6 +62,10 @@ from graft.transport.proto.records_pb2 import PublishedView as PublishedView
 from graft.transport.proto.records_pb2 import ReplyView as ReplyView
 from graft.transport.proto.records_pb2 import StreamItem as StreamItem
 from graft.transport.proto.records_pb2 import StreamPage as StreamPage
+from graft.transport.proto.records_pb2 import RunCheck as RunCheck
+from graft.transport.proto.records_pb2 import NeededFunction as NeededFunction
+from graft.transport.proto.records_pb2 import ReplayOutline as ReplayOutline
+from graft.transport.proto.records_pb2 import TrialInput as TrialInput
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -693,6 +697,42 @@ class RemoveReply(_message.Message):
     RUN_IDS_FIELD_NUMBER: _ClassVar[int]
     run_ids: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, run_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckRunRequest(_message.Message):
+    __slots__ = ("run_id", "plan", "base")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    plan: bytes
+    base: str
+    def __init__(self, run_id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ...) -> None: ...
+
+class AppRunsRequest(_message.Message):
+    __slots__ = ("app", "read")
+    APP_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    app: str
+    read: Read
+    def __init__(self, app: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class AppRunsReply(_message.Message):
+    __slots__ = ("run_ids",)
+    RUN_IDS_FIELD_NUMBER: _ClassVar[int]
+    run_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class TrialRequest(_message.Message):
+    __slots__ = ("run_id", "scope", "start", "read")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    scope: int
+    start: int
+    read: Read
+    def __init__(self, run_id: _Optional[str] = ..., scope: _Optional[int] = ..., start: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class DeploymentsRequest(_message.Message):
     __slots__ = ("read",)

@@ -184,6 +184,9 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
         except CoroutineOutdated:
             return _first_page(host, page)
         if report.status == "suspended":
+            if page.is_trial and not report.activation.needs_page:
+                # Nothing continues a trial, and a check of many runs must not evict the coroutines of real steps.
+                hosts.discard(attempt, host)
             return _suspended(host, report.activation)
         hosts.discard(attempt, host)
     return await final_outcome(attempt, host, report)

@@ -1,46 +1,99 @@
-"""`graft check`: validate flows without running them."""
+"""`graft check`: validate flows without running them, and replay their unfinished runs."""
 
 from __future__ import annotations
 
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from graft.api import exit_codes
 from graft.app.flows.executors import executor_warnings
-from graft.app.flows.loading import compile_flow, short_secret_warnings
+from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings
 from graft.cli.options.common import outside_option
-from graft.cli.options.env_file import env_file_option
+from graft.cli.options.location import location_options
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
-from graft.errors import GraftError, InvalidFlow
+from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.validators import without_validators
 
 if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.api.replay_checks import RunCheck
+    from graft.app.location import Location
     from graft_dsl import Compiled
 
 
 @click.command("check")
 @click.argument("flows", nargs=-1, required=True, metavar="FLOW…")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per problem.")
+@click.option("--live", is_flag=True, help="Also replay the unfinished runs against this code, without changing them.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per problem, and one per --live report.")
 @click.option("--no-python", is_flag=True, help="Do not import the flow's Python functions.")
 @outside_option
-@env_file_option
-def command(flows: tuple[str, ...], as_json: bool, no_python: bool, allow_outside: bool) -> int:
-    """Check flows and report all errors, without running anything.
+@location_options
+def command(
+    flows: tuple[str, ...], live: bool, as_json: bool, no_python: bool, allow_outside: bool, location: Location
+) -> int:
+    """Check flows and report all errors, without running any step.
 
-    Exits with 0 if every flow is valid, and 2 otherwise.
+    FLOW can also be an app, as `module:app`. With --live, it can be the name of a deployed flow, whose runs are then
+    replayed with the code that they have.
+
+    Exits with 0 if everything passes, 1 if an unfinished run cannot continue or could not be checked, and 2 if a flow
+    is invalid.
     """
+    if live and no_python:
+        raise UsageError("--live and --no-python are mutually exclusive")
     code = exit_codes.SUCCEEDED
     for target in flows:
+        compiled = None
         try:
-            compiled = compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
+            if not (live and is_deployed_name(target)):
+                compiled = compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
+                _show_success(target, compiled, as_json)
+            if live:
+                code = max(code, _show_report(target, _check_flow_runs(target, compiled, location), as_json))
         except GraftError as error:
             code = max(code, error.exit_code)
             _show_error(target, error, as_json)
-        else:
-            _show_success(target, compiled, as_json)
     return code
+
+
+def _check_flow_runs(target: str, compiled: Compiled | None, location: Location) -> list[RunCheck]:
+    """Replay a flow's unfinished runs on a member, with the `compiled` flow or else with their own code."""
+    from graft.app.flows.bundles import prepare_base
+    from graft.app.flows.validated_params import plan_for_cluster
+    from graft.app.interrupts import Interrupts
+    from graft.app.live_checks import MEMBER_CHECKS, check_runs, unfinished_runs
+    from graft.cli.session import run_with_service
+
+    checks: list[RunCheck] = []
+
+    async def body(service: Service) -> int:
+        run_ids = await unfinished_runs(service, target if compiled is None else compiled.plan.name)
+        check = partial(service.check_run)
+        if compiled is not None and run_ids:
+            base = await prepare_base(service, compiled, location, note, no_bundle=False)
+            check = partial(check, plan=await plan_for_cluster(service, compiled.plan, warn), base=str(base))
+        checks[:] = await check_runs(run_ids, check, MEMBER_CHECKS)
+        return exit_codes.SUCCEEDED
+
+    with Interrupts() as interrupts:
+        run_with_service(location, interrupts, body)
+    return checks
+
+
+def _show_report(target: str, checks: list[RunCheck], as_json: bool) -> int:
+    """Print the verdicts on the unfinished runs, and return the exit code."""
+    from graft.app.live_checks import summarize_checks
+    from graft.cli.render.live_checks import report_lines, report_record
+
+    report = summarize_checks(checks)
+    if as_json:
+        out_json(report_record(target, report))
+    else:
+        out("\n".join(report_lines(target, report)))
+    return exit_codes.FAILED if report.problems else exit_codes.SUCCEEDED
 
 
 def _show_success(target: str, compiled: Compiled, as_json: bool) -> None:

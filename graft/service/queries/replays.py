@@ -1,0 +1,155 @@
+"""The reads with which another process checks that its code can continue the runs of an app.
+
+They keep no state and need no engine, so any member can serve each of them, and so can a data directory without an
+owner. A run may advance between two reads. Within an epoch its journal only grows, and another epoch has another
+identity, which makes the checking process replay from the start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from graft.api.replay_checks import NeededFunction, ReplayOutline, TrialInput
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.driver.trials import TrialLookup, current_replay, trial_page, unfinished_flows
+from graft.engine.records import NONE, UNDO, Run, Scope
+from graft.engine.undo import has_effect
+from graft.errors import RunConflict, UnknownFlow
+from graft.namespaces import belongs_to, unqualified
+from graft.plan import Block, Node, Plan
+from graft.plan.actions import PythonAction
+from graft.plan.apps import split_app_base
+from graft.plan.codec import encode_node
+from graft.plan.hooks import step_name
+from graft.plan.migration import nodes_of
+from graft.plan.undo_blocks import SUFFIX
+from graft.statuses import FINAL
+from graft.worker.inputs import names_read
+
+
+class ReplayReader:
+    """A reader of what the runs of apps need from their code."""
+
+    def __init__(self, view: StateView, values: Values, find_run: Callable[[str], Run]) -> None:
+        self._view = view
+        self._values = values
+        self._find_run = find_run
+
+    def app_runs(self, stored_app: str, namespace: str) -> list[str]:
+        """Return the ids of an app's unfinished runs and hooks, oldest first. Raises UnknownFlow for an unknown app."""
+        app = unqualified(stored_app)
+        runs = map(self._values.run, self._view.live_runs())
+        run_ids = [run.id for run in runs if _is_of_app(run.base, app) and belongs_to(namespace, run.id)]
+        if not run_ids and not self._has_flows(app, namespace):
+            raise UnknownFlow(
+                f"the app {app} has never run in the namespace {namespace} at this location",
+                hint="check --server, --data and --namespace; before the first release, there are no runs to check",
+            )
+        return run_ids
+
+    def _has_flows(self, app: str, namespace: str) -> bool:
+        deployments = (flow for flow in self._view.deployments() if belongs_to(namespace, flow.name))
+        return any(_is_of_app(version.base, app) for flow in deployments for version in flow.versions)
+
+    def outline(self, run_id: str) -> ReplayOutline:
+        """Return the flows to replay and the functions to look up. Raises RunConflict unless it is an app's run."""
+        run = self._app_run(run_id)
+        flow = unqualified(run.name)
+        if run.status in FINAL:
+            return ReplayOutline(flow, is_finished=True)
+        scopes = tuple(scope.no for scope in unfinished_flows(self._values, run.no))
+        return ReplayOutline(flow, False, scopes, _NeededFunctions(self._view, self._values, run).find())
+
+    def trial_input(self, run_id: str, scope_no: int, start: int) -> TrialInput:
+        """Return the input of a trial whose page begins at the index `start`. Raises RunConflict."""
+        run = self._app_run(run_id)
+        scope = self._view.scope(run.no, scope_no) if scope_no < run.next_scope else None
+        if scope is None or scope.of != NONE or not self._values.graph(scope).is_async:
+            raise RunConflict(f"run {run.id} has no async flow in scope {scope_no}", hint="repeat the check")
+        replay = current_replay(self._values, scope)
+        identity = f"check/{scope.history is None}/{replay.history.epoch}"
+        page = trial_page(self._values, self._view, replay, min(start, len(replay.journal.entries)), identity)
+        lookup = TrialLookup(self._values, replay, page)
+        block = replay.graph.block
+        node = block.nodes[-1]
+        path = self._values.paths.path(run.no, scope.no, replay.graph.body[-1])
+        variables = msgspec.json.encode({name: lookup(name) for name in names_read(node)})
+        return TrialInput(NeededFunction(path, encode_node(node), block.directory), variables, tuple(lookup.secrets()))
+
+    def _app_run(self, run_id: str) -> Run:
+        run = self._find_run(run_id)
+        if split_app_base(run.base) is None:
+            raise RunConflict(f"run {run.id} does not belong to an app")
+        return run
+
+
+def _is_of_app(base: str, app: str) -> bool:
+    release = split_app_base(base)
+    return release is not None and release.app == app
+
+
+class _NeededFunctions:
+    """A search for the functions that an unfinished run may call without asking its flow functions again."""
+
+    def __init__(self, view: StateView, values: Values, run: Run) -> None:
+        self._view = view
+        self._values = values
+        self._run = run
+        # The first use of each function, by its action. The items and calls of a run mostly repeat a few.
+        self._found: dict[PythonAction, NeededFunction] = {}
+
+    def find(self) -> tuple[NeededFunction, ...]:
+        # The list grows during the loop, by the scopes inside each.
+        pending = [self._values.scope(self._run.no, 0)]
+        for scope in pending:
+            pending += self._visit(scope)
+        plan = self._values.plan(self._run.no).plan
+        for hook in plan.hooks:
+            self._add_node(plan, plan.root, hook, step_name(hook.name))
+        return tuple(self._found.values())
+
+    def _visit(self, scope: Scope) -> Iterator[Scope]:
+        """Add the functions of a scope's own nodes, and yield the scopes inside it."""
+        if scope.undone:
+            return
+        steps = {step.ordinal: step for step in self._view.steps_in(scope.run, scope.no) if step.ordinal != UNDO}
+        graph = self._values.graph(scope)
+        if scope.node == NONE:
+            calls = {} if graph.journal is None else graph.journal.calls
+            ordinals = [*range(len(graph.static.nodes)), *(ordinal for ordinal in calls if ordinal in steps)]
+        else:
+            # The enclosing scope has added the node that all items or iterations share.
+            ordinals = []
+
+        for ordinal in ordinals:
+            node = graph.nodes[ordinal]
+            step = steps.get(ordinal)
+            plan = self._values.plan_of(scope, ordinal).plan
+            path = self._values.paths.path(scope.run, scope.no, ordinal)
+            if scope.status != "ended" and (step is None or step.status not in FINAL):
+                # The scope that an ordinary group or sub-flow has opened knows which of its nodes remain.
+                is_open = step is not None and step.child != NONE and step.status != "uncertain" and not node.layers
+                self._add_node(plan, graph.block, node, path, with_inner=not is_open)
+            elif node.undo is not None and step is not None and (has_effect(step) or step.child != NONE):
+                self._add_node(plan, graph.block, node.undo, path + SUFFIX)
+
+        for ordinal in steps.keys() if scope.node != NONE else steps.keys() & ordinals:
+            if steps[ordinal].child != NONE:
+                yield self._values.scope(scope.run, steps[ordinal].child)
+
+    def _add_node(self, plan: Plan, block: Block, node: Node, path: str, *, with_inner: bool = True) -> None:
+        """Add the function of a node that has yet to finish, with those of its check, its undo and its inner nodes."""
+        action = node.action
+        # The closure of an inline step has no name. A replay rebuilds it.
+        if isinstance(action, PythonAction) and action.role != "inline" and action not in self._found:
+            self._found[action] = NeededFunction(path, encode_node(node), block.directory)
+        if node.check is not None:
+            self._add_node(plan, block, node.check, f"{path} (check)")
+        if node.undo is not None:
+            self._add_node(plan, block, node.undo, path + SUFFIX)
+        if with_inner and (inner := action.opens()) is not None:
+            for child in nodes_of(plan.blocks[inner]):
+                self._add_node(plan, plan.blocks[inner], child, f"{path}/{child.name}")
