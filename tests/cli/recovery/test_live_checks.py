@@ -3,6 +3,9 @@
 import json
 from pathlib import Path
 
+from graft.usercode.loaded_modules import unload_directory
+from graft.usercode.pinned_code import use_code
+
 FLOW = """\
 import graft
 
@@ -25,8 +28,11 @@ async def post(title: str = "a b"{params}) -> str:
 LIBRARY_CALL = "__import__('slugs').slug(title)"
 
 
-def source(outer="title", inner="name", params=""):
-    return FLOW.format(outer=outer, inner=inner, params=params)
+def write_flow(outer="title", inner="name", params=""):
+    Path("blog.py").write_text(FLOW.format(outer=outer, inner=inner, params=params))
+    # The compiler is a fork of this process, which has also run the flow.
+    unload_directory(str(Path.cwd()))
+    use_code(b"")
 
 
 def start(graft, flow, *run_ids, flags=()):
@@ -39,14 +45,14 @@ def report(result):
     return json.loads(result.out.splitlines()[-1])
 
 
-def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft, write):
-    write("blog.py", source())
+def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft):
+    write_flow()
     start(graft, "blog.py:post", "r1", "r2")
     same = graft("check", "blog.py:post", "--live")
     assert (same.code, same.out.splitlines()[-1]) == (0, "blog.py:post: 2 unfinished runs: 2 replayed")
     assert graft("check", "post", "--live").out == "post: 2 unfinished runs: 2 replayed\n"
 
-    write("blog.py", source(inner="name.upper()"))
+    write_flow(inner="name.upper()")
     changed = graft("check", "blog.py:post", "--live")
     assert changed.code == 1
     assert "2 runs cannot continue with this code: r1, r2\n  r1/publish/" in changed.out
@@ -56,10 +62,10 @@ def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft
     assert graft("signal", "r1", "go").code == 0
 
 
-def test_params_that_the_file_cannot_take_are_a_problem(graft, write):
-    write("blog.py", source())
+def test_params_that_the_file_cannot_take_are_a_problem(graft):
+    write_flow()
     start(graft, "blog.py:post", "r1")
-    write("blog.py", source(params=", *, author: str"))
+    write_flow(params=", *, author: str")
     result = graft("check", "blog.py:post", "--live", "--json")
     (problem,) = report(result)["problems"]
     assert (result.code, problem["verdict"], problem["runs"]) == (1, "incompatible", ["r1"])
@@ -67,7 +73,7 @@ def test_params_that_the_file_cannot_take_are_a_problem(graft, write):
 
 
 def test_a_flow_without_a_history_is_not_reported_as_replayed(graft, write):
-    write("gate.toml", "graft = 1\nname = 'gate'\nnodes.hold.wait = { signal = 'go' }\n")
+    write("gate.toml", "graft = 1\nname = 'gate'\nnodes.hold.wait = 'approval'\n")
     assert graft("run", "gate.toml").code == 3
     assert graft("check", "gate", "--live").out == "gate: 1 unfinished run: 1 had no async flow to replay\n"
 
