@@ -13,7 +13,7 @@ from __future__ import annotations
 import gc
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -162,11 +162,16 @@ def compile_documents(
     flows: FlowBuilder | None = None,
     splice: SimOverride | None = None,
     allow_outside: bool = False,
+    pauses_gc: bool = True,
 ) -> Compiled:
-    """Compile the documents from `build_flow`, resolving paths against `base`. See `compile_file`."""
+    """Compile the documents from `build_flow`, resolving paths against `base`. See `compile_file`.
+
+    With `pauses_gc`, the garbage collector of the whole process is disabled meanwhile, which speeds up a large flow.
+    """
     first = next(iter(documents))
     directory = Path(documents[first].places[()].file).parent
     compiler = _Compiler(python, flows, splice, None if allow_outside else ProjectBoundary.find(directory))
+    compiler.pauses_gc = pauses_gc
     return compiler.compile(*open_python_flow(documents, first), first, base, "flow")
 
 
@@ -276,6 +281,7 @@ class _Compiler:
     build: FlowBuilder | None = None
     splice: SimOverride | None = None
     border: ProjectBoundary | None = None
+    pauses_gc: bool = True
     reports: list[DiagnosticReport] = field(factory=list)
     shared: dict[str, IncludedFile] = field(factory=dict)  # included files, by real path
     flows: dict[str | int, FlowDecl | None] = field(factory=dict)  # by real path, or `id` of a Python document
@@ -285,7 +291,7 @@ class _Compiler:
     def compile(
         self, source: TomlSource | PythonSource, report: DiagnosticReport, key: str, base: Path, stem: str
     ) -> Compiled:
-        with _gc_disabled():
+        with _gc_disabled() if self.pauses_gc else nullcontext():
             _, diagnostics = self.read(source, report, key, base, stem)
             if any(diagnostic.severity == "error" for diagnostic in diagnostics):
                 raise InvalidFlow(render(diagnostics), tuple(diagnostics))
@@ -299,7 +305,7 @@ class _Compiler:
         self.stack.append((key, source.name, None, None))
         if self.splice is not None:
             report.source = OverriddenSource(report.source, self.splice)
-        with _gc_disabled():
+        with _gc_disabled() if self.pauses_gc else nullcontext():
             flow = self.load_flow(source, report, base, stem)
             if flow is not None:
                 specialize_sub_flows(flow)

@@ -109,7 +109,10 @@ def _is_exempt(frame: FrameType | None) -> bool:
 @contextmanager
 def guarding(loop: FlowLoop | None) -> Iterator[None]:
     """Apply the guards to this thread on behalf of a flow's loop, or with None, lift them."""
-    _install()
+    if loop is not None and loop.is_guarded:
+        _install()
+    else:
+        loop = None
     outer_loop = _thread.loop
     outer_callbacks = _thread.callbacks
     # With this setting of the thread, a coroutine has `cr_origin`: the line that has created it.

@@ -187,6 +187,9 @@ class FlowLoop(_AbstractLoop):
         # The coroutine is being unwound to free it. No call starts any more, and none has to be stopped first.
         self.is_draining = False
 
+        # The guards apply to its code (`graft.async_flows.guards`). An app enables them only in tests and checks.
+        self.is_guarded = True
+
         # The number of requests so far to cancel a task or a scope.
         self.cancellations = 0
 

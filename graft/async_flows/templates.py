@@ -30,9 +30,9 @@ from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named
-from graft.usercode.functions import inspect_function
+from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.param_validators import ParamValidator
-from graft.usercode.signatures import signature
+from graft.usercode.signatures import resolved_signature, signature
 from graft_dsl.compiler import Compiled, compile_documents
 from graft_dsl.diagnostics import Diagnostic
 from graft_dsl.python import expression, secret
@@ -61,6 +61,19 @@ class Recorder(Hashable, Protocol):
         """Note a new template, with the `returns` option of its step."""
 
 
+class AppCode(Hashable, Protocol):
+    """The functions of an app, which are found in its own process (`graft.guest.targets`)."""
+
+    def target_of(self, task: Callable[..., Any]) -> str:
+        """Return the name by which the app's workers find a function. Raises UsageError."""
+
+    def resolve(self, target: str) -> PythonFunction:
+        """Return the function that has a name. Raises TargetProblem."""
+
+    def check_plan(self, plan: Plan) -> None:
+        """Raise UsageError if a plan has an option that an app refuses."""
+
+
 @define
 class _CacheEntry:
     template: bytes | None = None
@@ -73,7 +86,12 @@ def _cache_entry(*key: Hashable) -> _CacheEntry:
 
 
 def template_of(
-    flow: FlowFunction, spec: StepSpec, secrets: Secrets, base: Path, recorder: Recorder | None = None
+    flow: FlowFunction,
+    spec: StepSpec,
+    secrets: Secrets,
+    base: Path,
+    recorder: Recorder | None = None,
+    app: AppCode | None = None,
 ) -> bytes:
     """Return the encoded template for a step of `flow`, whose directory is `base`. Raises GraftError."""
     keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
@@ -85,9 +103,10 @@ def template_of(
         fingerprint((inherited, secrets)),
         base,
         recorder,
+        app,
     )
     if entry.template is None:
-        compilation = _Compilation(spec, base, recorder)
+        compilation = _Compilation(spec, base, recorder, app)
         # In an empty context no flow is running, so calling a task declares a node.
         entry.template = encode(Context().run(compilation.compile, flow, keys, secrets))
     return entry.template
@@ -110,10 +129,11 @@ def _empty() -> None:
 class _Compilation:
     """The compilation of one template."""
 
-    def __init__(self, spec: StepSpec, base: Path, recorder: Recorder | None) -> None:
+    def __init__(self, spec: StepSpec, base: Path, recorder: Recorder | None, app: AppCode | None) -> None:
         self._spec = spec
         self._base = base
         self._recorder = recorder
+        self._app = app
         self._inspection = inspection(base)
         # The targets of the tasks that the node refers to, and their undecorated functions by those targets.
         self._targets: dict[Callable[..., Any], str] = {}
@@ -133,6 +153,8 @@ class _Compilation:
         node = evolve(node, check=self._complete(node.check, spec.trees()), undo=self._complete(node.undo, {}))
         root = evolve(plan.root, nodes=(node,), outputs=None)
         plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
+        if self._app is not None:
+            self._app.check_plan(plan)
         if self._recorder is not None:
             # The simulated members were set up before these needs were known.
             plan = evolve(plan, blocks=tuple(map(_placed_anywhere, plan.blocks)))
@@ -154,7 +176,12 @@ class _Compilation:
             hooks = evolve(hooks, validation_of=lambda *_: {})
         documents = write_documents(recorded, hooks, self._base)
         return compile_documents(
-            documents, self._base, python=self._signature_of_target, flows=_build_sub_flow, allow_outside=True
+            documents,
+            self._base,
+            python=self._signature_of_target,
+            flows=_build_sub_flow if self._app is None else _refuse_sub_flow,
+            allow_outside=True,
+            pauses_gc=False,
         )
 
     # The hooks of the compiler
@@ -162,7 +189,9 @@ class _Compilation:
     def _target_of(self, task: Callable[..., Any]) -> str:
         if task not in self._targets:
             function = getattr(task, "__graft_function__", task)
-            if self._recorder is None:
+            if self._app is not None:
+                target = self._app.target_of(task)
+            elif self._recorder is None:
                 target = _importable_target(function, self._base)
             else:
                 target = self._recorder.target_of(task)
@@ -179,7 +208,7 @@ class _Compilation:
 
     def _signature_of_target(self, target: str, base: str) -> Signature:
         if target not in self._functions:
-            return signature(target, base)
+            return signature(target, base) if self._app is None else resolved_signature(self._app.resolve, target)
         # Only the tasks inside a sub-flow already have their arguments.
         if isinstance(self._spec.target, (FlowFunction, FlowFile)):
             return self._inspection.signature_of(self._functions[target])
@@ -233,6 +262,11 @@ def _build_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocume
     if target is None:
         raise UsageError(f"{name} is not a Python flow", hint="`file.py:flow`, or `package.module:flow`")
     return build_in_process(target, float("inf")), target.base
+
+
+def _refuse_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
+    """Refuse to load a Python flow by its path, which would change the import path of an app."""
+    raise UsageError(f"in an app, a flow file cannot call the Python flow {name}", hint="call it from Python")
 
 
 def _invalid_step(spec: StepSpec, error: InvalidFlow) -> UsageError:

@@ -27,8 +27,8 @@ from types import FunctionType
 from typing import Any, Final
 
 from graft.errors import UsageError
-from graft.guest.refusals import with_attached
-from graft.plan import Node
+from graft.guest.refusals import check_plan, with_attached
+from graft.plan import Node, Plan
 from graft.plan.actions import PythonAction
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, split_target
@@ -44,7 +44,7 @@ _MISSING: Final = object()
 
 
 class Targets:
-    """The functions of an app, given its flows by name. Any thread may use it."""
+    """The functions of an app, given its flows by name. This is its `AppCode`, which any thread may use."""
 
     def __init__(self, flows: Mapping[str, FlowFunction]) -> None:
         self._flows = {re.sub(r"\W|^(?=\d)", "_", name): flow for name, flow in flows.items()}
@@ -79,6 +79,10 @@ class Targets:
         for part in with_attached(node):
             if isinstance(part.action, PythonAction) and part.action.role != "inline":
                 self.resolve(part.action.target)
+
+    def check_plan(self, plan: Plan) -> None:
+        """Raise UsageError if a plan that was compiled at run time has an option that an app refuses."""
+        check_plan(plan)
 
     def _validator_target(self, validator: ParamValidator) -> str:
         owner, _, param = validator.__qualname__.rpartition(_VALIDATORS)

@@ -162,6 +162,12 @@ class PythonFunction:
             return self.function(*positional, **bound)
         return self.function(**bound)
 
+    def call_problems(self, bound: dict[str, Any]) -> list[str]:
+        """Return why `call` would reject arguments that have not been through `bind`, if the signature tells."""
+        if self.is_wrapped or self.config is not None or "0" in bound:
+            return []
+        return self._signature_errors(bound)
+
     def _signature_errors(self, arguments: dict[str, Any]) -> list[str]:
         names = ", ".join(self.params) or "no arguments"
         problems = []

@@ -9,7 +9,7 @@ import sys
 import textwrap
 import typing
 from collections import abc
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, get_args, get_origin
@@ -219,8 +219,13 @@ def signature(target: str, base: str) -> Signature:
 
     Raises LookupError if the target is missing or its import fails.
     """
+    return resolved_signature(lambda target: resolve(target, Path(base)), target)
+
+
+def resolved_signature(resolver: Callable[[str], PythonFunction], target: str) -> Signature:
+    """Return the signature of the function that `resolver` finds. Raises like `signature`."""
     try:
-        return signature_of(resolve(target, Path(base)))
+        return signature_of(resolver(target))
     except TargetProblem:
         raise
     except (Exception, SystemExit, GeneratorExit) as error:

@@ -25,6 +25,7 @@ from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.chunks import Emitter
 from graft.worker.failures import (
     DETAIL_CHARS,
+    TIMED_OUT,
     TITLE_CHARS,
     AttemptLost,
     StepDeferred,
@@ -94,6 +95,7 @@ class RunningAttempt:
         self.is_failure_permanent = False  # the step's code has declared that a retry cannot fix its error
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
+        self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
@@ -368,7 +370,7 @@ class RunningAttempt:
             timeout = StepFailure("heartbeat", *self.heartbeat.describe_timeout(), cause=cause, is_trusted=True)
         else:
             limit = render_seconds(self.assignment.node.timeout_ms or 0)
-            timeout = StepFailure("timeout", f"timed out after {limit}", cause=cause, is_trusted=True)
+            timeout = StepFailure("timeout", TIMED_OUT + limit, cause=cause, is_trusted=True)
         return self.failed(timeout) if self.is_processed else Outcome("timed_out", error=self.record(timeout))
 
     def record(self, failure: StepFailure) -> ErrorRecord:

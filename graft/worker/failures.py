@@ -6,6 +6,7 @@ from graft.plan import ErrorRecord
 
 DETAIL_CHARS = 4000
 TITLE_CHARS = 500
+TIMED_OUT = "timed out after "  # starts the title of a timeout that a worker, and not the engine, has enforced
 YIELD_VARIABLE = "GRAFT_FLOW_YIELD_SECONDS"
 
 

@@ -21,6 +21,7 @@ from graft.worker.python.process_state import ProcessState
 from graft.worker.python.watchdogs import GilContention, LoopWatchdog
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
+from graft.worker.worker_process import WorkerProcess
 
 if TYPE_CHECKING:
     from trio.abc import AsyncResource
@@ -71,8 +72,11 @@ class WorkerResources:
 
     is_inline = False  # true in a simulation, whose attempts have neither threads nor an event loop
 
-    def __init__(self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery) -> None:
+    def __init__(
+        self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery, process: WorkerProcess
+    ) -> None:
         self.settings = settings
+        self.process = process
         self.pid = os.getpid()
         self.thread_id, self.trio_token = threading.get_ident(), trio.lowlevel.current_trio_token()
         self.supervisor = supervisor

@@ -36,6 +36,7 @@ from graft.worker.python.exceptions import classify_exception, unwrap_group
 from graft.worker.resources import AttemptSlots, WorkerResources
 from graft.worker.results import encode_result
 from graft.worker.settings import WorkerSettings
+from graft.worker.worker_process import OwnedProcess, WorkerProcess
 
 
 class Worker:
@@ -52,7 +53,8 @@ class Worker:
         self._resources = tools
         self._mock_handler = mock_handler
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
-        self._slots = AttemptSlots(file_slots())
+        # An app has `max_steps`. A lower limit here would let its tasks starve the functions of its flows.
+        self._slots = AttemptSlots(file_slots() if tools.process.app_code is None else math.inf)
         self._unprepared = set(PREPARATIONS)
         self._closing = False
 
@@ -115,7 +117,15 @@ class Worker:
     async def _run_next(self) -> None:
         """Run the oldest queued attempt. Trio starts tasks in arbitrary order, but attempts must start in order."""
         attempt = self._queued.popleft()
-        outcome = await self._run(attempt)
+        try:
+            outcome = await self._run(attempt)
+            if not self._closing:
+                await self._resources.process.report(attempt, outcome)
+        finally:
+            attempt.exception = None  # its frames may refer to the attempt
+            del self._attempts[(attempt.assignment.key, attempt.assignment.token)]
+            if not self._attempts:
+                self._resources.process_state.reset()
         if not self._closing:
             attempt.settle(attempt.assignment, attempt.with_artifacts(outcome))
 
@@ -126,6 +136,7 @@ class Worker:
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # the step itself may have no checkpoint
+                await self._resources.process.admit(attempt)
                 kind, is_real = type(assignment.node.action), self._mock_handler is None
                 if kind in self._unprepared and is_real:
                     await PREPARATIONS[kind](self._resources)
@@ -160,9 +171,6 @@ class Worker:
                 attempt.python_step.stop_observing()
             attempt.close()
             self._resources.attempts.remove(attempt)
-            del self._attempts[(assignment.key, assignment.token)]
-            if not self._attempts:
-                self._resources.process_state.reset()
         return outcome
 
     async def _execute(self, attempt: RunningAttempt) -> Outcome:
@@ -213,6 +221,7 @@ class Worker:
         if isinstance(error, BaseExceptionGroup) and is_cancelled() and _contains_cancelled(error):
             raise error
         failure = classify_exception(error, attempt.assignment.base, attempt.cause)
+        attempt.exception = failure.exception
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
             log_traceback(attempt.log, failure.exception, attempt.redactor, attempt.assignment.workspace.bundle)
@@ -223,6 +232,8 @@ class Worker:
 
 def _enter_code(attempt: RunningAttempt) -> bool:
     """Import the run's pinned modules from now on, and return whether it has any. Raises StepFailure."""
+    if attempt.resources.process.app_code is not None:
+        return False
     from graft.usercode.pinned_code import use_code  # lazy: a run without Python steps does not need it
 
     workspace = attempt.assignment.workspace
@@ -267,14 +278,18 @@ def _contains_cancelled(group: BaseExceptionGroup[BaseException]) -> bool:
 
 @contextlib.asynccontextmanager
 async def open_worker(
-    settings: WorkerSettings | None = None, mock_handler: Handler | None = None
+    settings: WorkerSettings | None = None, mock_handler: Handler | None = None, process: WorkerProcess | None = None
 ) -> AsyncIterator[Worker]:
     """Open a worker. On exit, stop all attempts and their processes without settling them.
 
-    An exception from the block propagates as is, not wrapped in an exception group.
+    An exception from the block propagates as is, not wrapped in an exception group. By default, the worker owns the
+    process in which it runs.
     """
+    if process is None:
+        raise_file_limit()
+        process = OwnedProcess()
     try:
-        async with _open_worker(settings or WorkerSettings(), mock_handler) as worker:
+        async with _open_worker(settings or WorkerSettings(), mock_handler, process) as worker:
             yield worker
     except BaseExceptionGroup as group:
         error = unwrap_group(group)
@@ -284,10 +299,11 @@ async def open_worker(
 
 
 @contextlib.asynccontextmanager
-async def _open_worker(settings: WorkerSettings, mock_handler: Handler | None) -> AsyncIterator[Worker]:
-    raise_file_limit()
+async def _open_worker(
+    settings: WorkerSettings, mock_handler: Handler | None, process: WorkerProcess
+) -> AsyncIterator[Worker]:
     async with open_supervisor() as guardians, trio.open_nursery() as background:
-        resources = WorkerResources(settings, guardians, background)
+        resources = WorkerResources(settings, guardians, background, process)
         try:
             async with trio.open_nursery() as nursery:
                 worker = Worker(nursery, resources, mock_handler)

@@ -12,11 +12,13 @@ from graft.worker.attempt import RunningAttempt
 from graft.worker.logs.store import LogStore
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
+from graft.worker.worker_process import OwnedProcess
 
 T = TypeVar("T")
 
 _RESOURCES: Final[Any] = SimpleNamespace(
     is_inline=True,
+    process=OwnedProcess(),
     settings=WorkerSettings(),
     logs=LogStore(None),
     secrets=SecretResolver(),

@@ -147,7 +147,8 @@ class CacheKey:
 
     @property
     def parts(self) -> KeyParts:
-        return tuple(map(self._part, self._key))
+        added = self._attempt.resources.process.cache_key_parts(self._attempt.assignment.node)
+        return (*map(self._part, self._key), *added)
 
     def _part(self, part: str | Tree) -> tuple[str, bytes]:
         if isinstance(part, tuple):

@@ -113,8 +113,10 @@ def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tu
     from graft.usercode.signatures import result_type
     from graft.worker.python.result_checks import ambiguous_receivers, checked_uses, hidden_decimal_use
 
-    uses, declared = checked_uses(function, attempt.assignment.dataflow, attempt.assignment.base), result_type(function)
-    receivers = ambiguous_receivers(function, attempt.assignment.dataflow, attempt.assignment.base)
+    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    uses = checked_uses(function, attempt.assignment.dataflow, resolver)
+    declared = result_type(function)
+    receivers = ambiguous_receivers(function, attempt.assignment.dataflow, resolver)
     if not receivers and (not uses or "Any" not in str(declared)):
         return (), lambda _: False
     digest = hashlib.sha256(msgspec.json.encode([*((use.path, use.operation) for use in uses), *receivers])).digest()
@@ -128,9 +130,7 @@ def _function(attempt: RunningAttempt) -> PythonFunction | None:
     action = attempt.assignment.node.action
     if not isinstance(action, PythonAction):
         return None
-    from graft.worker.kinds.functions import load_function
-
-    return load_function(attempt, action)
+    return attempt.resources.process.load_function(attempt, action)
 
 
 def _describe(error: OSError) -> str:

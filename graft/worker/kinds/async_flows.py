@@ -38,7 +38,6 @@ from graft.worker.python.closures import closure_function
 from graft.worker.python.exceptions import format_frames, format_stack, to_failure
 from graft.worker.python.flow_host import REPLACED, FlowHost
 from graft.worker.python.flow_thread import ThreadCall
-from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.typed_values import encode_exact
 from graft.worker.results import StoredValue, encode_result
 
@@ -164,8 +163,9 @@ def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowH
     function = load()
     if function.flow is None:
         raise StepFailure("python.TypeError", f"`{function.target}` is not an `async def` with `@flow`")
-    hook_libraries()
-    return FlowHost(attempt, function, page)
+    host = FlowHost(attempt, function, page)
+    attempt.resources.process.adopt_flow(host)
+    return host
 
 
 def _hosts_and_page(attempt: RunningAttempt) -> tuple[FlowHosts, JournalPage]:
@@ -193,7 +193,10 @@ async def run_activation(attempt: RunningAttempt, load: Loader) -> Outcome:
 
 
 async def run_inline_step(
-    attempt: RunningAttempt, load: Loader, run: Callable[[PythonFunction], Awaitable[T]]
+    attempt: RunningAttempt,
+    load: Loader,
+    run: Callable[[PythonFunction], Awaitable[T]],
+    as_task: Callable[..., PythonFunction] = closure_function,
 ) -> T | Outcome:
     """Pass the closure of an inline step to `run`. A worker that lacks it first replays the flow up to the step."""
     hosts, page = _hosts_and_page(attempt)
@@ -208,7 +211,7 @@ async def run_inline_step(
         if found is None:
             raise AttemptLost("lost_member", "the flow does not wait for the step any more")
         host.kept_until = 0.0
-        return await run(closure_function(attempt.assignment.node.action.summary(), *found))
+        return await run(as_task(attempt.assignment.node.action.summary(), *found))
 
 
 def _first_page(host: FlowHost, page: JournalPage) -> Outcome:
@@ -308,6 +311,7 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
             _end_at_user_code(raised.__traceback__)
         log_traceback(attempt.log, error, attempt.redactor, attempt.assignment.workspace.bundle)
         stored = store_exception(error, attempt.redact_result, attempt.warn)
+    attempt.exception = error
     return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=activation)
 
 

@@ -215,10 +215,11 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
         )
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
-    losses = handoff_losses(function, value, attempt.assignment.dataflow, attempt.assignment.base)
+    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    losses = handoff_losses(function, value, attempt.assignment.dataflow, resolver)
     data = await encode_typed(attempt, value, losses=losses)
     if not (isinstance(data, StoredValue) and data.is_exact):
-        check_handoffs(function, result, attempt.assignment.dataflow, attempt.assignment.base)
+        check_handoffs(function, result, attempt.assignment.dataflow, resolver)
     if isinstance(result, NodeResult):
         attempt.update_state(await encode_typed(attempt, result.state, "the state update"))
         attempt.adds = await encode_added(attempt, result)
@@ -234,7 +235,8 @@ async def bind_arguments(
     if arguments:
         arguments = await attempt.stage_inputs(arguments, _stored_path if is_exact else str)
     secret = secret_arguments(action) if attempt.assignment.secrets else ()
-    constructed = constructed_arguments(function, attempt.assignment.dataflow, attempt.assignment.base)
+    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    constructed = constructed_arguments(function, attempt.assignment.dataflow, resolver)
     state = _shared_state(attempt, function)
     try:
         bind = (
@@ -259,8 +261,10 @@ def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: D
     return bound | {name: wrap_secrets(bound[name]) for name in secret}
 
 
-async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
-    bound, context = await bind_arguments(attempt, action, function)
+async def prepare_call(
+    attempt: RunningAttempt, function: PythonFunction, bound: dict[str, Any], context: Context | None
+) -> None:
+    """Claim the files of a call whose arguments are bound, and enter its trace."""
     if attempt.assignment.node.cache is not None and attempt.python_step is not None:
         attempt.python_step.arguments = bound
     await _claim_outputs(attempt, function, bound, context)
@@ -268,6 +272,11 @@ async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonF
         from graft.worker.python.trace_context import enter_trace
 
         enter_trace(attempt.python_step, attempt.assignment.traceparent)
+
+
+async def _call(attempt: RunningAttempt, action: PythonAction, function: PythonFunction) -> Any:
+    bound, context = await bind_arguments(attempt, action, function)
+    await prepare_call(attempt, function, bound, context)
     if function.is_async:
         attempt.mark_started()
         return await _run_async(attempt, action, function, partial(function.call, bound, context))

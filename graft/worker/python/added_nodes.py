@@ -6,6 +6,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -13,9 +14,11 @@ import trio
 from graft.errors import InvalidFlow
 from graft.plan import Plan, encode
 from graft.plan.added_nodes import MAX_ADDED_BYTES, NextNode, encode_next
+from graft.plan.signature import Signature
 from graft.plan.tags import escape_json
 from graft.plan.types import convert
-from graft.usercode import Next, NodeResult, signature
+from graft.usercode import Next, NodeResult
+from graft.usercode.signatures import resolved_signature
 from graft.values.encoding import has_part
 from graft.values.hints import is_easily_lost
 from graft.worker.failures import StepFailure
@@ -74,6 +77,14 @@ def _compile(attempt: RunningAttempt, nodes: Any) -> Plan:
     compile_nodes: Callable[..., Plan] = import_module(COMPILER).compile_nodes
     assignment = attempt.assignment
     secrets = {name: {secret.source: secret.ref} for name, secret in assignment.secrets.items()}
-    return compile_nodes(
+    process = attempt.resources.process
+
+    def signature(target: str, base: str) -> Signature:
+        return resolved_signature(process.resolver(Path(base)), target)
+
+    plan = compile_nodes(
         nodes, name=f"nodes added by {assignment.path}", secrets=secrets, base=assignment.base, python=signature
     )
+    if process.app_code is not None:
+        process.app_code.check_plan(plan)
+    return plan

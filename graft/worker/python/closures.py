@@ -19,18 +19,34 @@ _OWN_VARIABLES: Final = (current_flow.running, current)
 
 def closure_function(target: str, function: Callable[..., Any], context: contextvars.Context) -> PythonFunction:
     """Return an async task that calls a closure with the context variables of the code that created it."""
-    takes_context = False
-    with suppress(TypeError, ValueError):  # a built-in function may have no signature
-        takes_context = "ctx" in inspect.signature(function).parameters
 
     async def call(ctx: Context) -> Any:
-        for variable, value in context.items():
-            if variable not in _OWN_VARIABLES:
-                variable.set(value)
-        arguments = {"ctx": ctx} if takes_context else {}
+        arguments = _enter(function, context, ctx)
         if inspect.iscoroutinefunction(function):
             return await function(**arguments)
         result = await asyncio.to_thread(function, **arguments)
         return await result if inspect.isawaitable(result) else result
 
     return inspect_function(target, call)
+
+
+def plain_closure_function(target: str, function: Callable[..., Any], context: contextvars.Context) -> PythonFunction:
+    """Return a task like `closure_function`, which is async only if the closure is. It may return an awaitable."""
+    if inspect.iscoroutinefunction(function):
+        return closure_function(target, function, context)
+
+    def call(ctx: Context) -> Any:
+        return function(**_enter(function, context, ctx))
+
+    return inspect_function(target, call)
+
+
+def _enter(function: Callable[..., Any], context: contextvars.Context, ctx: Context) -> dict[str, Any]:
+    """Set the context variables of a closure, and return its arguments."""
+    for variable, value in context.items():
+        if variable not in _OWN_VARIABLES:
+            variable.set(value)
+    with suppress(TypeError, ValueError):  # a built-in function may have no signature
+        if "ctx" in inspect.signature(function).parameters:
+            return {"ctx": ctx}
+    return {}

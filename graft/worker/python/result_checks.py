@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from graft.expressions.dataflow import Handoff, StepDataflow, ValueUse
@@ -33,11 +32,12 @@ from graft.plan.python_types import (
     part_type,
 )
 from graft.plan.signature import Signature
-from graft.usercode import NodeResult, PythonFunction, resolve
+from graft.usercode import NodeResult, PythonFunction
 from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
-from graft.usercode.signatures import result_annotation, result_type, signature
+from graft.usercode.signatures import resolved_signature, result_annotation, result_type
 from graft.usercode.structuring import IsInstance, is_reset_by_hook
 from graft.worker.failures import StepFailure
+from graft.worker.worker_process import Resolver
 
 _DIFFERING: Final = {
     "Decimal": {"==", "<", "sort", "+", "-", "//", "%", "&", "~", "fmt", "task"},
@@ -57,17 +57,17 @@ _DECIMAL: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?(E[-+][0-9]{1,6})?")
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
-def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, base: Path) -> dict[str, IsInstance]:
+def constructed_arguments(function: PythonFunction, dataflow: StepDataflow, resolve: Resolver) -> dict[str, IsInstance]:
     """Return the arguments that come from Python code: results of functions, and literals of a Python flow."""
     producers = dict.fromkeys(dataflow.literal_arguments if function.is_task else (), ()) | dataflow.returned_arguments
-    return {name: partial(_is_returned, targets, base) for name, targets in producers.items()}
+    return {name: partial(_is_returned, targets, resolve) for name, targets in producers.items()}
 
 
-def _is_returned(targets: tuple[str, ...], base: Path, cls: type) -> bool:
+def _is_returned(targets: tuple[str, ...], resolve: Resolver, cls: type) -> bool:
     """Return whether one of the functions declares `cls` in its result. Called only if a hook changes a value."""
     for target in targets:
         with suppress(Exception):  # its module may be importable only where that step ran
-            if cls.__qualname__ in class_names(result_type(resolve(target, base))):
+            if cls.__qualname__ in class_names(result_type(resolve(target))):
                 return True
     return False
 
@@ -95,18 +95,18 @@ def check_uses(function: PythonFunction, result: Any, dataflow: StepDataflow) ->
         _check("the result", result, result_type(function), dataflow.result_uses, function.is_task)
 
 
-def check_handoffs(function: PythonFunction, result: Any, dataflow: StepDataflow, base: Path) -> None:
+def check_handoffs(function: PythonFunction, result: Any, dataflow: StepDataflow, resolve: Resolver) -> None:
     """Raise StepFailure if a later function would misread a part of `result` whose type is not declared."""
     result = result.data if isinstance(result, NodeResult) else result
     if not dataflow.handoffs or _is_builtin(result):
         return
     handoffs, declared = _visible_handoffs(function, dataflow), result_type(function)
-    _check("the result", result, declared, uses_in_tasks(handoffs, lambda target: signature(target, str(base))), False)
+    _check("the result", result, declared, uses_in_tasks(handoffs, partial(resolved_signature, resolve)), False)
     root = _Located(result, class_kind(result.__class__), declared, "the result")
     for handoff in handoffs:
         undeclared: set[str] = set()
         with suppress(Exception):  # its module may be importable only where that step runs
-            annotation = resolve(handoff.target, base).params[str(handoff.position[0])].annotation
+            annotation = resolve(handoff.target).params[str(handoff.position[0])].annotation
             undeclared = class_names(annotated_type(annotation)) - class_names(declared)
         parts, seen = list(_follow(root, handoff.path)) if undeclared else [], set()
         for part in parts:  # extended with nested values while iterating
@@ -123,7 +123,7 @@ def check_handoffs(function: PythonFunction, result: Any, dataflow: StepDataflow
 
 
 def handoff_losses(
-    function: PythonFunction, result: Any, dataflow: StepDataflow, base: Path
+    function: PythonFunction, result: Any, dataflow: StepDataflow, resolve: Resolver
 ) -> Iterator[tuple[str, Loss]]:
     """Yield what the JSON form of `result` would lose, with the annotated parameter that is known to receive it.
 
@@ -131,23 +131,27 @@ def handoff_losses(
     """
     yield from (("", loss) for loss in find_losses(result, result_annotation(function)))
     root = _Located(result, class_kind(result.__class__), ANY, "")
-    for handoff, annotation in _annotated_handoffs(function, dataflow, base):
+    for handoff, annotation in _annotated_handoffs(function, dataflow, resolve):
         for part in _follow(root, handoff.path):
             for loss in find_losses(part.value, annotation, part.where):
                 yield f"`{handoff.position[0]}` of {handoff.target}", loss
 
 
-def ambiguous_receivers(function: PythonFunction, dataflow: StepDataflow, base: Path) -> list[tuple[ValuePath, str]]:
+def ambiguous_receivers(
+    function: PythonFunction, dataflow: StepDataflow, resolve: Resolver
+) -> list[tuple[ValuePath, str]]:
     """Return the annotations of receivers for which a result gets extra hints, each with the part that it receives."""
-    handoffs = _annotated_handoffs(function, dataflow, base)
+    handoffs = _annotated_handoffs(function, dataflow, resolve)
     return [(handoff.path, part) for handoff, annotation in handoffs for part in ambiguous_parts(annotation)]
 
 
-def _annotated_handoffs(function: PythonFunction, dataflow: StepDataflow, base: Path) -> Iterator[tuple[Handoff, Any]]:
+def _annotated_handoffs(
+    function: PythonFunction, dataflow: StepDataflow, resolve: Resolver
+) -> Iterator[tuple[Handoff, Any]]:
     for handoff in _visible_handoffs(function, dataflow):
         name, *steps = handoff.position
         try:
-            annotation = resolve(handoff.target, base).params[str(name)].annotation
+            annotation = resolve(handoff.target).params[str(name)].annotation
         except Exception:  # its module may be importable only where that step runs
             continue
         if is_untyped(annotation):
@@ -182,9 +186,9 @@ def uses_in_tasks(handoffs: Iterable[Handoff], signature_of: Callable[[str], Sig
                     yield ValueUse(path, "task", f"{operand.expression}` in `{handoff.target}")
 
 
-def checked_uses(function: PythonFunction, dataflow: StepDataflow, base: Path) -> tuple[ValueUse, ...]:
+def checked_uses(function: PythonFunction, dataflow: StepDataflow, resolve: Resolver) -> tuple[ValueUse, ...]:
     """Return the uses against which a result of `function` is checked."""
-    in_tasks = uses_in_tasks(_visible_handoffs(function, dataflow), lambda target: signature(target, str(base)))
+    in_tasks = uses_in_tasks(_visible_handoffs(function, dataflow), partial(resolved_signature, resolve))
     return (*dataflow.result_uses, *in_tasks)
 
 

@@ -1,0 +1,142 @@
+"""Logging in an app: its records are copied to the logs of steps, and the failures of steps are logged to it.
+
+A handler on the root logger would disable `logging.basicConfig`, so records are copied by the record factory, which
+`logging` lets libraries chain. It sees only the records that the app's own levels let through.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from types import TracebackType
+from typing import Any, Final
+
+import trio
+
+from graft.async_flows.exceptions import origin_of
+from graft.engine.commands import RULES
+from graft.engine.retries import may_retry
+from graft.plan import ErrorRecord
+from graft.plan.apps import REPLAY
+from graft.plan.calls import is_function
+from graft.statuses import LOST_MEMBER
+from graft.worker.assignment import Outcome
+from graft.worker.attempt import RunningAttempt
+from graft.worker.failures import TIMED_OUT
+from graft.worker.logs.redaction import Redactor
+from graft.worker.logs.tracebacks import user_traceback
+from graft.worker.python.current_step import running_step
+
+logger = logging.getLogger("graft.app")
+
+_FORMATTER: Final = logging.Formatter(logging.BASIC_FORMAT)
+
+ExceptionInfo = tuple[type[BaseException], BaseException, TracebackType | None]
+
+
+class _CopyingFactory:
+    """A record factory that also writes the records of one worker's steps to their logs."""
+
+    def __init__(self, guest: object) -> None:
+        self.previous = logging.getLogRecordFactory()
+        self.guest: object = guest  # None once the worker has closed
+
+    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = self.previous(*args, **kwargs)
+        step = running_step()
+        # `logging.makeLogRecord` creates a record without a name, and fills it in later.
+        if step is not None and self.guest is not None and step.guest is self.guest and record.name:
+            # The app's handlers report a bad format string. They also must not get the text that formatting caches.
+            with suppress(Exception):
+                step.log.note(_FORMATTER.format(copy.copy(record)), "log")
+        return record
+
+
+@contextmanager
+def copy_records(guest: object) -> Iterator[None]:
+    """Copy the log records of a worker's steps to the logs of those steps."""
+    factory = _CopyingFactory(guest)
+    logging.setLogRecordFactory(factory)
+    try:
+        yield
+    finally:
+        factory.guest = None
+        # If another factory has been chained to this one meanwhile, this one stays and only passes records on.
+        while isinstance(current := logging.getLogRecordFactory(), _CopyingFactory) and current.guest is None:
+            logging.setLogRecordFactory(current.previous)
+
+
+async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -> None:
+    """Log a failed attempt: as a warning if it will be retried, and otherwise as an error."""
+    assignment = attempt.assignment
+    node = assignment.node
+    error = outcome.error
+    if error is None or outcome.status not in ("failed", "timed_out"):
+        return
+    if is_function(node) and (assignment.is_check or _was_logged(attempt.exception)):
+        return
+    level = logging.ERROR
+    if error.type == REPLAY:
+        message = "Run %(run_id)s is parked, because release %(release)s cannot continue %(step)s: %(title)s"
+    elif is_function(node):
+        message = "The flow %(flow)s failed in run %(run_id)s: %(title)s"
+    elif may_retry(node.retry, assignment.attempt, error, RULES) and not outcome.is_permanent:
+        level = logging.WARNING
+        message = "Attempt %(attempt)d of %(step)s in run %(run_id)s failed, and will be retried: %(title)s"
+    else:
+        message = "The step %(step)s failed in run %(run_id)s: %(title)s"
+    fields = {
+        "run_id": assignment.run_id,
+        "flow": assignment.flow,
+        "step": assignment.path,
+        "attempt": assignment.attempt,
+        "release": release,
+        "title": error.title,
+    }
+    exception = attempt.exception
+    redactor = attempt.redactor
+
+    def log() -> None:
+        with suppress(Exception):  # A faulty handler must not stop the worker.
+            logger.log(level, message, fields, exc_info=_exception_info(exception, redactor))
+
+    # A handler may block, for example to send an email. Without a thread, the failure is still in the run's history.
+    with suppress(RuntimeError):
+        await trio.to_thread.run_sync(log, abandon_on_cancel=True)
+
+
+def _was_logged(error: BaseException | None) -> bool:
+    """Return whether a flow has only passed on failures of attempts, which their workers have logged."""
+    if error is None:
+        return False
+    origin = origin_of(error)
+    if origin is None and isinstance(error, BaseExceptionGroup):
+        return all(map(_was_logged, error.exceptions))
+    return origin is not None and origin.error is not None and _is_from_worker(origin.error)
+
+
+def _is_from_worker(error: ErrorRecord) -> bool:
+    """Return whether a worker has reported an error as a failure. The engine creates others, such as a rejection."""
+    if error.type == "timeout":
+        return error.title.startswith(TIMED_OUT)
+    return error.attempt > 0 and error.type != LOST_MEMBER
+
+
+def _exception_info(error: BaseException | None, redactor: Redactor | None) -> ExceptionInfo | None:
+    """Return the `exc_info` for an exception.
+
+    Error trackers read its attributes, its causes and the variables of its frames, none of which can be redacted. So in
+    a run with secrets, they get a substitute with the same class name, and the redacted traceback as a note.
+    """
+    if error is None:
+        return None
+    frames = user_traceback(error) or error.__traceback__
+    if not redactor:
+        return type(error), error, frames
+    cls = type(type(error).__name__, (Exception,), {"__module__": type(error).__module__})
+    substitute = cls(redactor.message(str(error)))
+    substitute.add_note(redactor.excerpt("".join(traceback.format_exception(type(error), error, frames))).rstrip())
+    return cls, substitute, None
