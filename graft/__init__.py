@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
     from graft.api.interaction import PublishedState as PublishedState
     from graft.api.interaction import StreamItem as StreamItem
+    from graft.async_flows.api import FlowInfo as FlowInfo
+    from graft.async_flows.api import info as info
     from graft.async_flows.api import now as now
+    from graft.async_flows.api import patched as patched
     from graft.async_flows.api import random as random
     from graft.async_flows.api import restart as restart
     from graft.async_flows.api import uuid4 as uuid4
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
     from graft.async_flows.interaction import Request as Request
     from graft.async_flows.interaction import publish as publish
     from graft.async_flows.interaction import requests as requests
+    from graft.async_flows.replay.logger import logger as logger
     from graft.async_flows.scopes import CancelScope as CancelScope
     from graft.async_flows.scopes import Nursery as Nursery
     from graft.async_flows.scopes import fail_after as fail_after
@@ -119,7 +123,8 @@ _MODULES = {
     "RequestRejected": "graft.errors",
     **dict.fromkeys(("PublishedState", "StreamItem"), "graft.api.interaction"),
     **dict.fromkeys(("Request", "publish", "requests"), "graft.async_flows.interaction"),
-    **dict.fromkeys(("now", "random", "restart", "uuid4"), "graft.async_flows.api"),
+    **dict.fromkeys(("FlowInfo", "info", "now", "patched", "random", "restart", "uuid4"), "graft.async_flows.api"),
+    "logger": "graft.async_flows.replay.logger",
     **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
     **dict.fromkeys(
         ("CancelScope", "Nursery", "fail_after", "move_on_after", "open_nursery"), "graft.async_flows.scopes"

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
+from msgspec.structs import replace
+
 from graft.async_flows import interpreter, reports
 from graft.async_flows.current import running
 from graft.async_flows.events import EventDecoder
@@ -51,7 +53,7 @@ class Execution:
         # The context in which the flow's code runs. Each of its tasks starts with a copy.
         self._context = context
 
-        self.loop = StepLoop(self._seed, services, frozenset(flow.params))
+        self.loop = StepLoop(self._seed, services, frozenset(flow.params), page)
         self._run = FlowRun(self.loop, flow.function)
         self._events = EventDecoder(self.loop)
         self._check = ReplayCheck(self.loop, self._run)
@@ -62,7 +64,7 @@ class Execution:
     def can_continue(self, page: JournalPage) -> bool:
         """Return whether a page is from the journal that this has been reading."""
         is_same_journal = page.epoch == self._epoch and page.identity == self._identity
-        return is_same_journal and page.seed in (0, self._seed)
+        return is_same_journal and page.seed in (0, self._seed) and self.loop.patches.agree_with(page)
 
     def activate(self, page: JournalPage) -> Report:
         """Read a page, and report what the function does next.
@@ -86,7 +88,7 @@ class Execution:
             self._check.check_nothing_is_new()
         if page.is_trial:
             self._check.check_sleeps_are_unchanged()
-        return self._report()
+        return self._report(page)
 
     def find_closure(self, page: JournalPage, ordinal: int) -> Closure | Activation | None:
         """Read a page up to the call of an inline step, and return its closure.
@@ -107,6 +109,7 @@ class Execution:
 
     def _read_page(self, page: JournalPage, until: Callable[[], bool]) -> None:
         self.loop.seen = page.seen
+        self.loop.patches.update(page)
         if page.start > self._consumed:
             # The page was made for a cached coroutine that has read further than this one.
             return
@@ -124,6 +127,9 @@ class Execution:
             self._check.match_cancellation(entry)
         elif entry.kind == "convert":
             self._events.conversions.confirm(entry.ordinal, entry.converted)
+        elif entry.kind == "patch":
+            # The page's header has the answer.
+            pass
         elif self._run.ended_at:
             # The function has ended, and has no use for the event.
             self.loop.position += 1
@@ -167,9 +173,11 @@ class Execution:
     def _page_request(self) -> Activation:
         return Activation(self._epoch, self._consumed, needs_page=True)
 
-    def _report(self) -> Report:
+    def _report(self, page: JournalPage) -> Report:
         loop = self.loop
         header = Activation(self._epoch, self._consumed, seed=self._seed)
+        if page.is_trial:
+            header = replace(header, unpatched=loop.patches.unpatched())
         loop.outbox.discard(loop.seen)
         limit = loop.outbox.limit(loop.position)
         # A function that has ended still suspends while it has more replies than one activation can carry.

@@ -74,6 +74,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
         published=sent.published,
         replies=sent.replies,
         conversions=conversions.between(loop.seen, seen),
+        patches=loop.patches.unrecorded(),
     )
     return Report("suspended", activation)
 

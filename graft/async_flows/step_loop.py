@@ -28,13 +28,14 @@ from graft.async_flows.outbox import Outbox
 from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep, StepCall
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.call_table import CallTable
+from graft.async_flows.replay.patches import Patches
 from graft.async_flows.services import Services
 from graft.async_flows.unawaited import UnawaitedSteps
 from graft.async_flows.unwinding import unwinding_position
 from graft.async_flows.values.converted_names import ConvertedNames
 from graft.async_flows.values.received import ReceivedValues
 from graft.errors import UsageError
-from graft.plan.calls import MAX_CALLS, MAX_TEXT, WARNING_CALLS, Call
+from graft.plan.calls import MAX_CALLS, MAX_TEXT, WARNING_CALLS, Call, JournalPage
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.usercode.by_value.files import without_digests
@@ -75,9 +76,13 @@ class Randomness:
 class StepLoop(FlowLoop):
     """The loop of one execution, with all the state that the flow's code can change."""
 
-    def __init__(self, seed: int, services: Services, param_names: frozenset[str]) -> None:
+    def __init__(self, seed: int, services: Services, param_names: frozenset[str], page: JournalPage) -> None:
         super().__init__(seed)
         self.services = services
+
+        # The stored id of the run, and the name of its flow.
+        self.run_id = page.run_id
+        self.flow_name = page.flow
 
         # The number of events that have been delivered. Whatever the flow does now has this position as its cause.
         self.position = 0
@@ -91,6 +96,7 @@ class StepLoop(FlowLoop):
 
         self.calls = CallTable()
         self.outbox = Outbox()
+        self.patches = Patches(page)
         self.unawaited = UnawaitedSteps()
         self.randomness = Randomness(seed)
         self.received = ReceivedValues()
@@ -119,7 +125,9 @@ class StepLoop(FlowLoop):
         # time limit.
         self.busy_since: float | None = None
 
-        self._call_count = 0
+        # The number of calls that the function has started, including timers.
+        self.call_count = 0
+
         self._nursery_numbers = count(1)
 
         # The timers that were set since the loop was last idle. Most are cancelled before that, and are never calls.
@@ -132,6 +140,11 @@ class StepLoop(FlowLoop):
     def is_live(self) -> bool:
         """True if no earlier activation has handled the current event."""
         return self.position > self.seen
+
+    @property
+    def is_replaying(self) -> bool:
+        """True if the flow's code repeats what it has done before, or unwinds because it is evicted."""
+        return self.is_draining or not self.is_live
 
     def release(self) -> None:
         """Break the reference cycles, which would wait for one of the rare full collections."""
@@ -195,10 +208,10 @@ class StepLoop(FlowLoop):
         """Add a call of `task` to those that the next activation reports (`graft.async_flows.reports.suspend`)."""
         if self.is_draining:
             return
-        self._call_count += 1
-        if self._call_count > MAX_CALLS:
+        self.call_count += 1
+        if self.call_count > MAX_CALLS:
             self.refuse(f"the flow has made more than {MAX_CALLS:,} calls", "call `graft.restart()` now and then")
-        if self._call_count == WARNING_CALLS and self.is_live:
+        if self.call_count == WARNING_CALLS and self.is_live:
             made = f"the flow has made {WARNING_CALLS:,} of at most {MAX_CALLS:,} calls"
             self.services.warn(f"{made}; see `graft.restart`")
         call.record = self._describe(call, task)

@@ -26,7 +26,7 @@ from graft.engine.graph import NEED, REMOVED_ACTION, BlockGraph, PlanGraph, Queu
 from graft.engine.records import CALL, ENTRY, History, template_key, value_key
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
-from graft.plan.calls import ARGUMENTS, EVENTS, Call, EntryKind
+from graft.plan.calls import ARGUMENTS, EVENTS, LAST_POSITION, Call, EntryKind
 
 T = TypeVar("T")
 
@@ -44,12 +44,15 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     # What happened. See `graft.plan.calls.EVENTS`.
     kind: EntryKind
-    # The ordinal of the call that the entry is about. For `start`, it is the version of the history.
+    # The ordinal of the call that the entry is about. For `start`, it is the version of the history. For `patch`,
+    # it is 1 if the answer is True.
     ordinal: int = 0
-    # The time of an event in Unix milliseconds, or the position of a cancellation.
+    # The time of an event in Unix milliseconds, or the position of a cancellation or a patch.
     number: int = 0
     # Nonzero for a message that has new idempotency keys (`graft.engine.operations.key_choice`).
     salt: int = 0
+    # For `patch`, the name that `graft.patched` was asked about.
+    name: str = ""
 
 
 class NamedCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -178,6 +181,7 @@ class Journal:
     __slots__ = (
         "_body",
         "_undo",
+        "acted_at",
         "calls",
         "checks",
         "end",
@@ -185,6 +189,7 @@ class Journal:
         "events",
         "latest",
         "ordinals",
+        "patches",
         "templates",
         "undoable",
     )
@@ -208,6 +213,10 @@ class Journal:
         self.end = first
         # The number of entries that are events, which is the latest position.
         self.events = 0
+        # The last position that has caused a call or a cancellation among the entries.
+        self.acted_at = 0
+        # The answers of `graft.patched` among the entries, by name.
+        self.patches: dict[str, bool] = {}
         # The latest results of `graph` and `undo_graph`.
         self._body: _CachedGraph | None = None
         self._undo: _CachedGraph | None = None
@@ -232,6 +241,22 @@ class Journal:
         self.entries.append(entry)
         if entry.kind in EVENTS:
             self.events += 1
+        elif entry.kind == "call":
+            self.acted_at = max(self.acted_at, self.calls[entry.ordinal].call.cause)
+        elif entry.kind == "cancel":
+            self.acted_at = max(self.acted_at, entry.number)
+        elif entry.kind == "patch":
+            self.patches[entry.name] = bool(entry.ordinal)
+
+    def handled(self, history: History) -> int:
+        """Return the last position at which the function must take the old branch of a patch that has no record.
+
+        That is past `History.seen` if an activation had room for only some of an event's calls. While a retry keeps the
+        step of a removed call, it is every position, because a new branch could repeat what that step has done.
+        """
+        if history.has_removed and any(named.is_kept for named in self.calls.values()):
+            return LAST_POSITION
+        return max(history.seen, self.acted_at)
 
     def add_call(self, ordinal: int, named: NamedCall) -> None:
         """Add a call whose template is in `templates`, or replace a removed one."""
@@ -379,8 +404,8 @@ def read_rows(journal: Journal, read: Callable[[bytes], bytes], run: int, scope:
         read_call(ordinal)
     for index in range(len(journal.entries), history.length):
         entry = decode_entry(read(value_key(run, scope, index, ENTRY)))
-        journal.append(entry)
         if entry.kind == "call" and entry.ordinal < first_unread:
             # The function has made a removed call again, which rewrote its row.
             read_call(entry.ordinal)
+        journal.append(entry)
     return journal

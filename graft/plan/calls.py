@@ -72,6 +72,10 @@ MAX_NAMES: Final = 100
 """The most pairs in `Call.names`."""
 MAX_TEXT: Final = 200
 """The most characters in a name or a source location."""
+MAX_PATCHES: Final = 200
+"""The most names that `graft.patched` is asked about in one history."""
+PATCH_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/-]{0,63}")
+"""The pattern of a valid name for `graft.patched`."""
 
 CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."
 """The `doc` of the step that repeats a wait, because its signal had the wrong type."""
@@ -106,13 +110,15 @@ NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-key
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]
 
-RAISED_BY_FLOW: Final = (1 << 62) - 1
+LAST_POSITION: Final = (1 << 62) - 1
+"""A position that follows every event."""
+RAISED_BY_FLOW: Final = LAST_POSITION
 """The position of an exception that no call has caused. It follows every event, since its time is unknown."""
 
-EntryKind = Literal["start", "finish", "stop", "call", "cancel", "convert"]
+EntryKind = Literal["start", "finish", "stop", "call", "cancel", "convert", "patch"]
 EVENTS: Final = frozenset({"start", "finish", "stop"})
 """The kinds of entry that the function reacts to. The others record what it did: a call, its cancellation,
-or the conversion of a message (`graft.async_flows.values.conversions`)."""
+the conversion of a message (`graft.async_flows.values.conversions`), or an answer of `graft.patched`."""
 
 
 def is_function(node: Node) -> bool:
@@ -228,6 +234,17 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
     value: msgspec.Raw
 
 
+class Patch(msgspec.Struct, frozen=True, array_like=True):
+    """The answer of `graft.patched` for one name (`graft.async_flows.replay.patches`)."""
+
+    # The name that the function has asked about.
+    name: Text
+    # The answer, which is True for the new branch.
+    is_patched: bool
+    # The position at which the function first asked.
+    position: Number
+
+
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     """The result of an activation. It travels as JSON, in the `adds` of the outcome and then of `AttemptSettled`.
 
@@ -264,6 +281,10 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     replies: tuple[Reply, ...] = ()
     # The stored values that messages were converted to, by the ordinal of their wait.
     conversions: dict[Number, msgspec.Raw] = {}
+    # The answers of `graft.patched` that the journal does not have yet.
+    patches: tuple[Patch, ...] = ()
+    # Only in a trial: the names for which `graft.patched` has answered False, so that the run needs their old branch.
+    unpatched: tuple[Text, ...] = ()
 
 
 class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
@@ -349,6 +370,16 @@ class JournalPage(msgspec.Struct):
     offers_details: bool = False
     # True if the replay checks an upgrade. A change that would have no effect is then a divergence too.
     is_trial: bool = False
+    # The stored id of the run, which includes its namespace.
+    run_id: str = ""
+    # The name of the run's flow, without the namespace.
+    flow: str = ""
+    # True if every member can record the answers of `graft.patched`.
+    supports_patches: bool = False
+    # The recorded answers of `graft.patched`, by name.
+    patches: dict[str, bool] = {}
+    # The last position at which a name without a record gets False. It may exceed `seen`: see `Journal.handled`.
+    handled: int = 0
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

@@ -31,6 +31,7 @@ from graft.engine.operations.interaction import request_number
 from graft.engine.records import ARGUMENTS, CONVERTED, NONE, RAISED, History, Scope, Step, value_key
 from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
+from graft.namespaces import unqualified
 from graft.plan import Block, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import InvalidAddition
@@ -40,7 +41,9 @@ from graft.plan.calls import (
     MAX_BATCH_BYTES,
     MAX_CALLS,
     MAX_DEPTH,
+    MAX_PATCHES,
     MAX_PUBLISHED_BYTES,
+    PATCH_NAME,
     Activation,
     CallDetails,
     JournalPage,
@@ -105,6 +108,25 @@ class JournalReader:
         self._scope = scope
         # The size of the values in the page that is being built.
         self._page_bytes = 0
+
+    def page(self, journal: Journal, history: History, start: int, *, is_requested: bool) -> JournalPage:
+        """Return the page from the index `start` on, without an `identity`. For `is_requested`, see `entries`."""
+        run = self._values.run(self._scope.run)
+        return JournalPage(
+            epoch=history.epoch,
+            start=start,
+            length=len(journal.entries),
+            entries=self.entries(journal, journal.entries, start, is_requested=is_requested),
+            seen=history.seen,
+            seed=history.seed,
+            is_rewound=history.is_rewound,
+            offers_details=True,
+            run_id=run.id,
+            flow=unqualified(run.name),
+            supports_patches=self._values.rules >= 10,
+            patches=dict(journal.patches),
+            handled=journal.handled(history),
+        )
 
     def entries(self, journal: Journal, entries: Sequence[Entry], start: int, *, is_requested: bool) -> list[PageEntry]:
         """Return one page of `entries`, which are those of `journal` or a rewound version of them.
@@ -252,19 +274,9 @@ class ActivationLookup(Lookup):
             start = history.consumed
         start = min(start, history.length)
         reader = JournalReader(self._values, self._view, scope)
-        entries = reader.entries(journal, journal.entries, start, is_requested=self._start is not None)
-        run = self._values.run(self._run)
-        return JournalPage(
-            epoch=history.epoch,
-            start=start,
-            length=len(journal.entries),
-            entries=entries,
-            seen=history.seen,
-            seed=history.seed,
-            is_rewound=history.is_rewound,
-            identity=f"{run.started_wall}/{self._failovers}",
-            offers_details=True,
-        )
+        page = reader.page(journal, history, start, is_requested=self._start is not None)
+        page.identity = f"{self._values.run(self._run).started_wall}/{self._failovers}"
+        return page
 
 
 class Activations:
@@ -288,6 +300,7 @@ class Activations:
                 # The engine discards an activation of another epoch, so its contents need not enter the log.
                 return encode_activation(Activation(activation.epoch))
             _check_fits_journal(activation, journal, history)
+            self._check_patches(activation, journal)
             templates = {digest: self._template(scope, plan) for digest, plan in activation.templates.items()}
             calls = tuple(self._call(scope, journal, new, activation) for new in activation.calls)
         except (ValueError, PlanError) as error:
@@ -296,6 +309,16 @@ class Activations:
             self._check_published_size(scope, activation)
         replies = tuple(reply for reply in activation.replies if self._is_awaited(scope, reply))
         return encode_activation(replace(activation, templates=templates, calls=calls, replies=replies))
+
+    def _check_patches(self, activation: Activation, journal: Journal) -> None:
+        """Raise ValueError unless the answers of `graft.patched` can be added to the journal."""
+        if not activation.patches:
+            return
+        if self._values.rules < 10 or len(journal.patches) + len(activation.patches) > MAX_PATCHES:
+            raise ValueError("it has more patches than the cluster can store")
+        for patch in activation.patches:
+            if not PATCH_NAME.fullmatch(patch.name) or patch.name in journal.patches:
+                raise ValueError(f"the patch {patch.name!r} is malformed")
 
     def _check_published_size(self, scope: Scope, activation: Activation) -> None:
         """Check the size of the run's state, with the fields of sub-flows and histories that the coroutine lacks."""

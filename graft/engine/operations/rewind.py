@@ -63,6 +63,13 @@ def rewind(
         if entry.kind == "cancel" and entry.number <= seen:
             prefix.append(entry)
 
+    # A patch after the cut is decided again, unless steps are kept that may belong to the branch which it has chosen.
+    patches = [entry for entry in later if entry.kind == "patch"]
+    is_from_start = not seen
+    if patches and (is_from_start or not later_results(journal, steps, ending_position(journal, failed_at), rerun)):
+        patches = [entry for entry in patches if entry.number <= seen]
+    prefix.extend(patches)
+
     finished = _ordinals(prefix, "finish")
     cancelled = _ordinals(prefix, "cancel")
     cancelled_later = _ordinals(later, "cancel") - cancelled

@@ -231,6 +231,11 @@ class Values:
         """The time shown to users, in Unix ms."""
         return self._engine.state.meta.clock
 
+    @property
+    def rules(self) -> int:
+        """The version of the engine's rules that every member applies."""
+        return self._engine.state.meta.rules
+
     def encrypt_params(self, run_id: str, block: Block, values: Mapping[str, Any]) -> dict[str, Any]:
         """Encrypt a flow's secret params. Raises UsageError if no key is configured."""
         return secret_params.encrypt(self.cipher, run_id, block.params, values)

@@ -1,0 +1,59 @@
+"""The answers of `graft.patched` in one execution.
+
+The journal records each answer, whether True or False, so it does not matter where later code first asks. A name
+without a record is True only if no activation has acted on the current event, since that would have been code which did
+not ask. An answer travels with the first activation that follows it, so no call that depends on it is recorded earlier.
+
+The answers arrive in the header of every page. As entries they would come too late, because an entry follows the event
+during which the function has asked.
+"""
+
+from __future__ import annotations
+
+from graft.plan.calls import JournalPage, Patch
+
+
+class Patches:
+    """The names that the function has asked about, and what its journal says about them."""
+
+    def __init__(self, page: JournalPage) -> None:
+        # The answers that the function has received, by name. They never change.
+        self._given: dict[str, Patch] = {}
+        self.update(page)
+
+    def update(self, page: JournalPage) -> None:
+        """Take over the header of the latest page."""
+        self.is_supported = page.supports_patches
+        self._recorded = page.patches
+        self._handled = max(page.seen, page.handled)
+
+    def count_with(self, name: str) -> int:
+        """Return the number of names that the history would have with this one, or 0 if it has that already."""
+        if name in self._given or name in self._recorded:
+            return 0
+        return len(self._given.keys() | self._recorded.keys()) + 1
+
+    def answer(self, name: str, position: int) -> bool:
+        """Return the answer for a name that the function asks about at a position."""
+        if name not in self._given:
+            is_patched = self._recorded.get(name, position > self._handled)
+            self._given[name] = Patch(name, is_patched, position)
+        return self._given[name].is_patched
+
+    def agree_with(self, page: JournalPage) -> bool:
+        """Return False if another execution has recorded something that contradicts an answer of this one."""
+        for patch in self._given.values():
+            if patch.name in page.patches:
+                if page.patches[patch.name] != patch.is_patched:
+                    return False
+            elif patch.is_patched and patch.position <= max(page.seen, page.handled):
+                return False
+        return True
+
+    def unrecorded(self) -> tuple[Patch, ...]:
+        """Return the answers that the journal does not have yet."""
+        return tuple(patch for patch in self._given.values() if patch.name not in self._recorded)
+
+    def unpatched(self) -> tuple[str, ...]:
+        """Return the names for which the function has received False."""
+        return tuple(patch.name for patch in self._given.values() if not patch.is_patched)
