@@ -420,7 +420,11 @@ PYTHON_API = (
     ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
     ("Defining flows", "graft", "flow task Planned Param Retry secret scope finally_ repeat"),
     ("Nurseries and cancel scopes", "graft", "open_nursery Nursery move_on_after fail_after CancelScope"),
-    ("Inside an async flow", "graft", "step now random uuid4 restart StepFailed StepTimedOut Rejected"),
+    (
+        "Inside an async flow",
+        "graft",
+        "step now random uuid4 restart patched info FlowInfo StepFailed StepTimedOut Rejected",
+    ),
     ("Talking to callers", "graft", "publish requests Request"),
     ("Talking to a run", "graft", "signal_with_start asignal_with_start request_with_start arequest_with_start"),
     ("State, streams and rejections", "graft", "PublishedState StreamItem RequestRejected"),

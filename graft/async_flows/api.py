@@ -20,7 +20,7 @@ class FlowInfo:
     """The run that a flow's function belongs to, as `graft.info` returns it.
 
     Attributes:
-        run_id: The id of the run.
+        run_id: The id of the run, without the prefix of its namespace.
         flow: The name of the run's flow, also in a sub-flow.
         namespace: The namespace of the run.
         history_length: The number of calls, including timers, that this function has made since its start or its last

@@ -12,6 +12,9 @@ from graft.values.encoding import Substitute
 class Services(Protocol):
     """The operations that depend on the run, or that do I/O. They act for the attempt that is running the coroutine."""
 
+    release: str
+    """The release of the app whose code is running, or "" outside an app."""
+
     def new_seed(self) -> int:
         """Return the random seed for a history that has none yet."""
 

@@ -250,6 +250,7 @@ class StepLoop(FlowLoop):
             python=divergence.PYTHON_VERSION,
             drew_at=self.randomness.drew_at,
             names=self.converted_names.take_new(),
+            release=self.services.release,
         )
 
     def cancel_call(self, call: StepCall | Sleep) -> None:

@@ -227,6 +227,8 @@ def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None
     for ordinal, data in activation.conversions.items():
         s.write("values", value_key(scope.run, scope.no, ordinal, CONVERTED), bytes(data))
         append(s, scope, Entry("convert", ordinal))
+    for patch in activation.patches:
+        append(s, scope, Entry("patch", int(patch.is_patched), patch.position, name=patch.name))
 
     # Cancellations come first, so that new waits receive the signals that cancelled ones return.
     _cancel_calls(s, scope, activation.cancels)
@@ -322,7 +324,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
 
     If a retry has removed an equal call, this one takes its place, and with it the idempotency key and any evidence of
     an effect. A call with other arguments must not reuse that key. If the retry has kept the step of the equal call,
-    this one finishes at once.
+    this one finishes at once. In an app, a call that has only gained arguments or fields counts as equal.
     """
     journal = s.journal_of(scope)
     call = new.call
@@ -338,7 +340,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
     else:
         namesakes.remove(ordinal)
         is_kept = journal.is_kept(ordinal)
-        _record_repeated_call(s, scope, ordinal, call)
+        _record_repeated_call(s, scope, ordinal, call, bytes(new.arguments))
         if is_kept:
             step = s.steps[scope.run, scope.no, ordinal]
             # Marking the step as edited makes the next drain evict it from memory.
@@ -357,7 +359,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
 def _find_equal_call(journal: Journal, new: NewCall, namesakes: Iterable[int]) -> int | None:
     """Return the ordinal of the first removed call whose place a new call can take, or None."""
     for ordinal in namesakes:
-        if journal.calls[ordinal].call.digest != new.call.digest:
+        if journal.calls[ordinal].call.digest != new.call.digest and ordinal != new.repeats:
             continue
         # A call that is already cancelled must not use up a kept result.
         if new.cancelled_at and journal.is_kept(ordinal):
@@ -378,14 +380,20 @@ def _record_new_call(s: State, scope: Scope, call: Call, arguments: bytes) -> in
     return ordinal
 
 
-def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call) -> None:
-    """Add a call to the journal in place of a removed one, whose name, arguments and idempotency keys it takes."""
+def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call, arguments: bytes) -> None:
+    """Add a call to the journal in place of a removed one, whose name and idempotency keys it takes."""
     previous = s.journal_of(scope).calls[ordinal]
     step = s.steps.get((scope.run, scope.no, ordinal))
     has_scope = step is not None and step.child != NONE
     if previous.is_kept or has_scope:
         # The records of a kept step or of a sub-flow depend on the plan that they were made with.
         call = replace(call, template=previous.call.template)
+        if call.digest != previous.call.digest:
+            # They also depend on the recorded arguments, to which a later release has added something.
+            call = replace(call, digest=previous.call.digest, summary=previous.call.summary)
+            call = replace(call, release=previous.call.release)
+    elif call.digest != previous.call.digest:
+        s.write("values", value_key(scope.run, scope.no, ordinal, ARGUMENTS), arguments)
     if not previous.is_kept:
         _forget_conversion(s, (scope.run, scope.no, ordinal))
     _store_call(s, scope, ordinal, NamedCall(previous.name, call, key_suffix=previous.key_suffix))

@@ -115,6 +115,9 @@ LAST_POSITION: Final = (1 << 62) - 1
 RAISED_BY_FLOW: Final = LAST_POSITION
 """The position of an exception that no call has caused. It follows every event, since its time is unknown."""
 
+REMOVED_START: Final = 1 << 40
+"""An index past every journal. A page from this index plus an ordinal has the removed calls from that ordinal on."""
+
 EntryKind = Literal["start", "finish", "stop", "call", "cancel", "convert", "patch"]
 EVENTS: Final = frozenset({"start", "finish", "stop"})
 """The kinds of entry that the function reacts to. The others record what it did: a call, its cancellation,
@@ -204,6 +207,8 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     drew_at: Number = 0
     # What the numbers and positions in the JSON that the flow has received since its last call stood for.
     names: Annotated[tuple[tuple[Text, Text], ...], msgspec.Meta(max_length=MAX_NAMES)] = ()
+    # The release of the app that made the call, or "" outside an app (`graft.async_flows.replay.releases`).
+    release: Text = ""
 
     @property
     def is_timeout(self) -> bool:
@@ -221,6 +226,8 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     arguments: msgspec.Raw = msgspec.Raw(b"{}")
     # The position at which the function cancelled the call, or 0 if it has not.
     cancelled_at: Number = 0
+    # The ordinal of the removed call whose place it takes although its arguments have gained something, or 0.
+    repeats: Number = 0
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
@@ -297,7 +304,7 @@ class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CallDetails(msgspec.Struct, frozen=True, array_like=True):
-    """A recorded call's arguments and template, from which a diverged replay describes the difference."""
+    """A recorded call's arguments and template, from which a replay finds out how a new call differs."""
 
     # The stored values of its arguments, by name.
     arguments: dict[str, Any]
@@ -340,7 +347,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     signal: ReceivedSignal | None = None
     # The stored value that the call's message was converted to, if that is recorded.
     converted: Any = None
-    # Set only on the first entry of a requested page. See `JournalPage.offers_details`.
+    # Set only in a requested page. See `JournalPage.offers_details`.
     details: CallDetails | None = None
 
 
@@ -367,6 +374,7 @@ class JournalPage(msgspec.Struct):
     # This distinguishes the journal from others with the same epoch, such as the one before a forced failover.
     identity: str = ""
     # True if the member sets `PageEntry.details` when an activation requests a page that starts with a call.
+    # It sets them for that call and, in an app, for all the others in the page.
     offers_details: bool = False
     # True if the replay checks an upgrade. A change that would have no effect is then a divergence too.
     is_trial: bool = False
@@ -380,6 +388,8 @@ class JournalPage(msgspec.Struct):
     patches: dict[str, bool] = {}
     # The last position at which a name without a record gets False. It may exceed `seen`: see `Journal.handled`.
     handled: int = 0
+    # True if a retry has removed calls that another release made. The activation then reads them: see `REMOVED_START`.
+    has_removed: bool = False
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

@@ -35,6 +35,7 @@ from graft.namespaces import unqualified
 from graft.plan import Block, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.added_nodes import InvalidAddition
+from graft.plan.apps import split_app_base
 from graft.plan.calls import (
     JOURNAL,
     MAX_BATCH,
@@ -44,6 +45,7 @@ from graft.plan.calls import (
     MAX_PATCHES,
     MAX_PUBLISHED_BYTES,
     PATCH_NAME,
+    REMOVED_START,
     Activation,
     CallDetails,
     JournalPage,
@@ -112,11 +114,17 @@ class JournalReader:
     def page(self, journal: Journal, history: History, start: int, *, is_requested: bool) -> JournalPage:
         """Return the page from the index `start` on, without an `identity`. For `is_requested`, see `entries`."""
         run = self._values.run(self._scope.run)
+        if start < REMOVED_START:
+            start = min(start, len(journal.entries))
+            entries = self.entries(journal, journal.entries, start, is_requested=is_requested)
+        else:
+            removed = [Entry("call", ordinal) for ordinal in journal.removed() if ordinal >= start - REMOVED_START]
+            entries = self.entries(journal, removed, 0, is_requested=True)
         return JournalPage(
             epoch=history.epoch,
             start=start,
             length=len(journal.entries),
-            entries=self.entries(journal, journal.entries, start, is_requested=is_requested),
+            entries=entries,
             seen=history.seen,
             seed=history.seed,
             is_rewound=history.is_rewound,
@@ -135,12 +143,15 @@ class JournalReader:
         """
         page: list[PageEntry] = []
         self._page_bytes = 0
+        needs_details = is_requested and start < len(entries) and entries[start].kind == "call"
         for entry in entries[start : start + MAX_BATCH]:
-            page.append(self._page_entry(journal, entry))
+            page_entry = self._page_entry(journal, entry)
+            # A release that has changed one call has probably changed many, which must not cost a request each.
+            if needs_details and page_entry.call is not None and (page_entry.call.release or not page):
+                self._add_details(journal, page_entry)
+            page.append(page_entry)
             if self._page_bytes > MAX_BATCH_BYTES:
                 break
-        if is_requested and page:
-            self._add_details(journal, page[0])
         return page
 
     def _page_entry(self, journal: Journal, entry: Entry) -> PageEntry:
@@ -167,6 +178,7 @@ class JournalReader:
         arguments = self._values.arguments.read(self._scope.run, self._scope.no, entry.ordinal)
         template = encode(journal.template(entry.ordinal).plan)
         entry.details = CallDetails(arguments, template.decode())
+        self._page_bytes += len(_encode(entry.details))
 
     def _add_outcome(self, journal: Journal, entry: PageEntry) -> None:
         """Add the outcome of a call to its `finish` entry. The journal does not store it, so it comes from the step."""
@@ -272,10 +284,13 @@ class ActivationLookup(Lookup):
         start = self._start
         if start is None:
             start = history.consumed
-        start = min(start, history.length)
         reader = JournalReader(self._values, self._view, scope)
         page = reader.page(journal, history, start, is_requested=self._start is not None)
-        page.identity = f"{self._values.run(self._run).started_wall}/{self._failovers}"
+        run = self._values.run(self._run)
+        page.identity = f"{run.started_wall}/{self._failovers}"
+        own = split_app_base(run.base)
+        if history.has_removed and own is not None:
+            page.has_removed = any(journal.calls[ordinal].call.release != own.release for ordinal in journal.removed())
         return page
 
 
@@ -340,8 +355,13 @@ class Activations:
         is_known = not call.template or call.template in journal.templates or call.template in activation.templates
         if not is_known or not _NAME.fullmatch(call.name) or call.sleep_ms > MAX_DURATION_MS:
             raise ValueError(f"the call {call.name!r} is malformed")
-        previous = journal.latest.get(call.name)
-        row = self._values.arguments.encode(scope.run, scope.no, previous, bytes(new.arguments))
+        if not new.repeats:
+            previous = journal.latest.get(call.name)
+            row = self._values.arguments.encode(scope.run, scope.no, previous, bytes(new.arguments))
+        elif new.repeats in journal.calls and call.release:
+            row = self._values.arguments.replace(scope.run, scope.no, new.repeats, bytes(new.arguments))
+        else:
+            raise ValueError(f"the call {call.name!r} repeats one that the journal does not have")
         return replace(new, arguments=msgspec.Raw(row))
 
     def _template(self, scope: Scope, data: msgspec.Raw) -> msgspec.Raw:

@@ -52,6 +52,10 @@ class FlowHost(Services):
         self._function = function
         self._flow = flow_of(function)
 
+        # A run that moves to another release starts a new epoch, so a coroutine has one release.
+        app = attempt.assignment.app
+        self.release = "" if app is None else app.release
+
         # The attempt that is running the coroutine, or None between activations.
         self.attempt: RunningAttempt | None = attempt
 

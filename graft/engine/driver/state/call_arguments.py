@@ -2,7 +2,7 @@
 
 An agent passes its whole conversation to every call, so storing each in full would take quadratic space. A large
 argument is therefore stored as a *delta*: the part of its JSON that differs from the same argument of the previous call
-of that task. The row is `[values, deltas]`, each a table by name.
+of that task. The row is `[values, deltas]`, each a table by name. A third table follows if a retry has replaced them.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ class _Row(msgspec.Struct, array_like=True):
     values: dict[str, msgspec.Raw] = {}
     # The arguments that are stored as deltas, by name.
     deltas: dict[str, _Delta] = {}
+    # The JSON of the arguments that a retry has given the call instead. The others stay, as the base of later deltas.
+    replacement: dict[str, msgspec.Raw] | None = None
 
 
 class _Expanded(NamedTuple):
@@ -75,6 +77,8 @@ class CallArguments:
     def read(self, run: int, scope: int, ordinal: int) -> dict[str, Any]:
         """Return the arguments of a call, as stored values."""
         row = self._row(run, scope, ordinal)
+        if row.replacement is not None:
+            return {name: decode_stored(bytes(value)) for name, value in row.replacement.items()}
         arguments: dict[str, Any] = {}
         for name, value in row.values.items():
             data = bytes(value)
@@ -94,6 +98,12 @@ class CallArguments:
                 if delta is not None:
                     row.values[name] = msgspec.Raw(b"null")
                     row.deltas[name] = delta
+        return msgspec.json.encode(row)
+
+    def replace(self, run: int, scope: int, ordinal: int, table: bytes) -> bytes:
+        """Return the row that gives a recorded call another JSON table of arguments."""
+        row = self._row(run, scope, ordinal)
+        row.replacement = _decode_table(table)
         return msgspec.json.encode(row)
 
     def _delta(self, run: int, scope: int, previous: int, name: str, value: msgspec.Raw) -> _Delta | None:
