@@ -37,7 +37,8 @@ async def change_code(site, **values):
 async def asking_twice():
     first = await echo(is_new())
     await signal("go")
-    second = await graft.step("inline", lambda answer=is_new(): answer)
+    answer = is_new()
+    second = await graft.step("inline", lambda: answer)
     await signal("end")
     return first, second, is_new(), is_new("later")
 

@@ -111,20 +111,11 @@ def trial_page(
     values: Values, view: StateView, replay: Replay, start: int, identity: str, *, is_upgrade: bool = False
 ) -> JournalPage:
     """Return the page of a trial's journal that begins at the index `start`."""
-    journal = replay.journal
     reader = JournalReader(values, view, replay.scope)
-    return JournalPage(
-        epoch=0,
-        start=start,
-        length=len(journal.entries),
-        entries=reader.entries(journal, journal.entries, start, is_requested=start > 0),
-        seen=replay.history.seen,
-        seed=replay.history.seed,
-        is_rewound=replay.history.is_rewound,
-        identity=identity,
-        offers_details=True,
-        is_trial=True,
-    )
+    page = reader.page(replay.journal, replay.history, start, is_requested=start > 0)
+    page.identity = identity
+    page.is_trial = True
+    return page
 
 
 def unfinished_flows(values: Values, run: int) -> list[Scope]:
