@@ -53,7 +53,10 @@ class EventDecoder:
         with watching(decoder) as restored:
             params = services.bind_params()
             for table in tables:
-                params |= {name: decoder.decode(value) for name, value in table.items()}
+                for name, value in table.items():
+                    # In an app, an earlier release may have had more params.
+                    if name in self._loop.param_names or not services.release:
+                        params[name] = decoder.decode(value)
         for param in params.values():
             self._note_received(param, restored, is_converted=True)
         if tables:

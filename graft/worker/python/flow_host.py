@@ -181,6 +181,8 @@ class FlowHost(Services):
         params = attempt.evaluate(action.with_)
         hidden = attempt.assignment.hidden
         self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
+        if self.release:  # an earlier release may have had more params
+            params = {name: value for name, value in params.items() if name in self._flow.params}
         decoder = self.decoder(False)
         try:
             bound = self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=decoder)
@@ -247,7 +249,9 @@ class FlowHost(Services):
         if warning and warning not in self._warned:
             self._warned.add(warning)
             self.warn(warning)
-        template = template_of(self._flow, spec, self.execution.loop.secrets, self._attempt.assignment.base)
+        attempt = self._attempt
+        app = attempt.resources.process.app_code
+        template = template_of(self._flow, spec, self.execution.loop.secrets, attempt.assignment.base, app=app)
         self._check_no_secret(template)
         return template
 
