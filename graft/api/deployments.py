@@ -1,4 +1,4 @@
-"""Records for deployments, with their schedules and triggers. Timestamps are Unix time in milliseconds."""
+"""Records for deployments and apps, with their schedules and triggers. Timestamps are Unix time in milliseconds."""
 
 from __future__ import annotations
 
@@ -73,7 +73,8 @@ class Deploy:
 
     Attributes:
         plan: The compiled flow. Its name is the name of the deployment.
-        base: The bundle, or the directory on the members, against which relative paths resolve.
+        base: The bundle, or the directory on the members, against which relative paths resolve. For the flow of an
+            app, which only its workers can register, it is `app:NAME/RELEASE`.
         source: The flow file as `bundle:SHA256/PATH`, for display, or "".
     """
 
@@ -111,6 +112,7 @@ class DeploymentSummary:
     Attributes:
         version: The number of the current version.
         activated_at: When that version was deployed or rolled back to. `note` has the user and the reason.
+        app: The app that the flow belongs to, if any. `release` is the release that registered this version.
     """
 
     name: str
@@ -120,6 +122,8 @@ class DeploymentSummary:
     note: str
     schedule_count: int
     trigger_count: int
+    app: str = ""
+    release: str = ""
 
 
 @frozen
@@ -201,3 +205,78 @@ class ScheduleView:
     due_at: int | None = None
     description: str = ""
     has_scheduler: bool = field(default=True, eq=False, metadata=LOCAL)
+
+
+@frozen
+class ReleaseView:
+    """A release of an app.
+
+    Attributes:
+        registered_at: When its first worker connected, or None if only its runs name it.
+        max_steps: The number of steps that its workers can run at once, apart from flow functions. It is 0 if the
+            release has no worker.
+        running_steps: The number of such steps that they are running.
+        live_runs: The number of unfinished runs that belong to it.
+        parked_runs: How many of those it cannot continue. They are retried when another release connects.
+        steps_without_worker: The number of steps of its runs that wait for a worker to connect.
+    """
+
+    release: str
+    registered_at: int | None
+    max_steps: int
+    running_steps: int
+    live_runs: int
+    parked_runs: int
+    steps_without_worker: int
+
+
+@frozen
+class AppView:
+    """An app, whose own processes run its flows.
+
+    Attributes:
+        releases: The current release, and then the others, newest first.
+        current: The release that gets the new runs, or "" if no worker has ever connected.
+        current_since: When it became current.
+        vacant_since: Since when it has had no worker, or None if it has one.
+    """
+
+    name: str
+    releases: tuple[ReleaseView, ...]
+    current: str = ""
+    current_since: int | None = None
+    vacant_since: int | None = None
+
+    @property
+    def releases_in_use(self) -> list[ReleaseView]:
+        """The releases that are current, have a worker or have unfinished runs."""
+        return [
+            release
+            for release in self.releases
+            if release.release == self.current or release.max_steps or release.live_runs
+        ]
+
+
+@frozen
+class WorkerView:
+    """A process of an app that is connected to a member.
+
+    Attributes:
+        hostname: The name of its machine. This and `pid` are as the worker reports them.
+        identity: The name in its certificate, or its user on a local socket.
+        since: When it connected.
+        max_steps: The number of steps that it can run at once, apart from flow functions.
+        running: The number of its attempts, including those of flow functions.
+        is_leaving: True if it takes no new steps, and is finishing those that it has.
+    """
+
+    app: str
+    release: str
+    member: str
+    hostname: str
+    pid: int
+    identity: str
+    since: int
+    max_steps: int
+    running: int
+    is_leaving: bool

@@ -76,6 +76,8 @@ RPCS: Final = {
     "deploy": Rpc("Workflows", "DeployFlow", since=commands.DeployFlow.since_version),
     "activate_version": Rpc("Workflows", "ActivateVersion", since=commands.DeployFlow.since_version),
     "remove_deployment": Rpc("Workflows", "RemoveDeployment", since=commands.DeployFlow.since_version),
+    "apps": Rpc("Workflows", "Apps", since=APPS_SINCE),
+    "workers": Rpc("Workflows", "Workers", since=APPS_SINCE),
     # Access and accounting
     "tokens": Rpc("Workflows", "Tokens"),
     "create_token": Rpc("Workflows", "CreateToken"),

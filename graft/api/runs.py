@@ -10,7 +10,7 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
-from graft.statuses import AWAITING, FINAL, INTERRUPTED
+from graft.statuses import AWAITING, FINAL, INTERRUPTED, NO_APP_WORKER, UNPLACEABLE
 
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused, interrupted or finished. An ongoing one ends with 0."""
@@ -26,6 +26,9 @@ WIDE_MAP: Final = 100
 
 BLOCKING_KINDS: Final = ("doubt", "parked")
 """The kinds of inbox items that are failures, and not part of the flow."""
+
+APP_KINDS: Final = ("no_worker", "unreplayable")
+"""The kinds of inbox items that end by themselves when a suitable worker of their app connects."""
 
 MAX_ERROR_LINE: Final = 200  # characters
 _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
@@ -146,6 +149,11 @@ class StepView:
         """True if the step is the function of an async flow, and waits for its calls instead of a user."""
         return self.status == "waiting" and self.reason.startswith(AWAITING)
 
+    @property
+    def lacks_worker(self) -> bool:
+        """True if the step waits for a worker of its app to connect."""
+        return self.status == "waiting" and self.reason.startswith(UNPLACEABLE + NO_APP_WORKER)
+
 
 @frozen
 class RunSummary:
@@ -156,7 +164,7 @@ class RunSummary:
         generation: Starts at 1, and increases when the run is reopened by a retry or an upgrade.
         paused: The cause of the pause, or "" if the run is not paused.
         idle: The (start, end) intervals during which it was paused, interrupted, or finished until a retry.
-        waiting: The user input that it needs, or None if it can continue by itself.
+        waiting: The user input or the app's worker that it needs, or None if it can continue by itself.
         schedule: The schedule that started it, if any. `scheduled_for` is the scheduled time.
         is_left: True if it is paused and its process has exited without recording an interruption.
         started_by: The user who started it, `schedule:NAME` or `trigger:NAME`. Empty for a hook, or if unknown.
@@ -164,6 +172,7 @@ class RunSummary:
         tolerated: The number of failed steps and map items that `tolerate`, `on_failure` or `catch` contained. It is 0
             if the run itself failed.
         error_line: If a command failed the run, the line of its output that best explains why.
+        app: The app whose workers run it, if any. `release` is the release that it belongs to now.
     """
 
     run_id: str
@@ -183,6 +192,8 @@ class RunSummary:
     cost: float = 0.0
     tolerated: int = 0
     error_line: str = ""
+    app: str = ""
+    release: str = ""
 
     @property
     def condition(self) -> str:
@@ -227,7 +238,7 @@ class RunView(RunSummary):
     """A run with its tree of steps.
 
     Attributes:
-        flow_base: The directory or bundle against which the flow's relative paths resolve.
+        flow_base: The directory or bundle against which the flow's relative paths resolve, or `app:NAME/RELEASE`.
         steps: The top-level steps.
         hooks: The most recent hook runs that it triggered.
         state: The flow's shared state.
@@ -299,7 +310,8 @@ class InboxItem:
         kind: For a step, `approval`, `doubt` (uncertain), `parked` (out of retries), `unplaceable` (no member can run
             it) or, if webhooks are enabled or the signal may have been lost, `signal`. For a run, `paused`,
             `store_full`, or `quarantined` after an internal error. `schedule` and `trigger` were paused by a restore
-            or a forced failover.
+            or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
+            release. Both continue by themselves when a suitable worker connects.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.

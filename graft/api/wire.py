@@ -12,14 +12,17 @@ from graft.api import inspection
 from graft.api.access import AuditPage, Receipt, TokenView
 from graft.api.codec import Codec, Shape
 from graft.api.deployments import (
+    AppView,
     Deploy,
     DeploymentSummary,
     DeploymentView,
     FiringView,
     MomentView,
+    ReleaseView,
     ScheduleView,
     TriggerView,
     VersionView,
+    WorkerView,
 )
 from graft.api.interaction import PublishedView, ReplyView, StreamItem, StreamPage
 from graft.api.logs import LogLine
@@ -76,6 +79,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(ScheduleView, MomentView),
     *(DeploymentSummary, DeploymentView, VersionView, Deploy, RunRetention),
     *(TriggerView, FiringView),
+    *(AppView, ReleaseView, WorkerView),
     CachedView,
     AuditPage,
     QuotaView,

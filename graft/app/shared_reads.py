@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from graft.app.data_directory import require_data_directory
-from graft.app.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_deliveries, query_progress
+from graft.app.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_deliveries, query_progress, query_workers
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
@@ -18,7 +18,7 @@ from graft.service.queries.history import history_of, replay_unapplied
 from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
 
 if TYPE_CHECKING:
-    from graft.api.deployments import DeploymentView
+    from graft.api.deployments import DeploymentView, WorkerView
     from graft.api.inspection import LogSlice
     from graft.api.runs import StepProgress
     from graft.engine import Engine
@@ -99,6 +99,9 @@ class _CooperativeRuns(StoredRuns):
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return await query_progress(Path(self._data), self._stored(run_id)) if self._is_active(run_id) else ()
+
+    async def workers(self) -> Sequence[WorkerView]:
+        return await query_workers(self._data, self.namespace)
 
     async def deployment(self, name: str, version: int = 0) -> DeploymentView:
         return await query_deliveries(self._data, self.namespace, await super().deployment(name, version))

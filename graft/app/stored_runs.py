@@ -22,7 +22,7 @@ from graft.storage.lock import LOCK, read_lock_owner
 from graft.worker.processes.open_files import raise_file_limit
 
 if TYPE_CHECKING:
-    from graft.api.deployments import DeploymentView, ScheduleView
+    from graft.api.deployments import AppView, DeploymentView, ScheduleView, WorkerView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.logs import LogLine
     from graft.api.runs import EventView, StepProgress
@@ -59,6 +59,17 @@ class StoredRuns(StateReader):
         import trio
 
         return trio.run(query_progress, Path(self._data), self._stored(run_id))
+
+    async def apps(self) -> Sequence[AppView]:
+        stopped_at = self._stopped_at()
+        apps = await super().apps()
+        return apps if stopped_at is None else [_without_workers(app, stopped_at) for app in apps]
+
+    async def workers(self) -> Sequence[WorkerView]:
+        """Query the owner, because workers are not stored. Must not be called from an event loop."""
+        import trio
+
+        return trio.run(query_workers, self._data, self.namespace)
 
     async def schedules(self) -> Sequence[ScheduleView]:
         is_running = has_scheduler(self._data)
@@ -155,6 +166,12 @@ class StoredRuns(StateReader):
         time.sleep(POLL_SECONDS)  # noqa: ASYNC251 - there is no event loop
 
 
+def _without_workers(app: AppView, stopped_at: int) -> AppView:
+    """Correct an app for the exit of the owner, which cannot record that its workers are no longer connected."""
+    releases = tuple(evolve(release, max_steps=0, running_steps=0) for release in app.releases)
+    return evolve(app, releases=releases, vacant_since=(app.vacant_since or stopped_at) if app.current else None)
+
+
 @asynccontextmanager
 async def open_owner(data: Path, namespace: str = DEFAULT_NAMESPACE) -> AsyncIterator[Client]:
     """Open a client for quick queries to the directory's owner. It does not retry."""
@@ -178,6 +195,17 @@ async def query_deliveries(data: str, namespace: str, stored: DeploymentView) ->
     except GraftError:
         return stored
     return evolve(stored, triggers=live.triggers) if live.summary == stored.summary else stored
+
+
+async def query_workers(data: str, namespace: str) -> Sequence[WorkerView]:
+    """Return the workers that are connected to the owner, or none if it does not respond."""
+    if not has_owner(data):
+        return ()
+    try:
+        async with open_owner(Path(data), namespace) as owner:
+            return await owner.workers()
+    except GraftError:
+        return ()
 
 
 async def query_progress(data: Path, run_id: str) -> Sequence[StepProgress]:

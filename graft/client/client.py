@@ -42,7 +42,7 @@ from graft.api.access import (
 )
 from graft.api.bundle_contents import BundleContents, SentBundle
 from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
-from graft.api.deployments import Deploy, DeploymentSummary, DeploymentView, ScheduleView
+from graft.api.deployments import AppView, Deploy, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
 from graft.api.inspection import Inspection, LogQuery, LogSlice
 from graft.api.interaction import (
     WAIT_SECONDS,
@@ -381,18 +381,23 @@ class Client:
         """Return the latest heartbeat of each running step, from all live members."""
         if len(await self.members(stale=True)) < 2:
             return tuple(await self._request("progress", run_id=run_id))
-        request, addresses = pb.ProgressRequest(run_id=run_id), await self._member_addresses()
-        heartbeats: list[StepProgress] = []
+        heartbeats = await self._gather("Progress", pb.ProgressRequest(run_id=run_id))
+        return sorted(heartbeats, key=lambda step: step.path)
+
+    async def _gather(self, method: str, request: Any) -> Sequence[Any]:
+        """Return the records with which all live members reply to a request."""
+        addresses = await self._member_addresses()
+        records: list[Any] = []
 
         async def query(address: str) -> None:  # best effort: a slow or failed member is skipped
             with suppress(GraftError), trio.move_on_after(MEMBER_TIMEOUT_SECONDS), self._link_to(address) as link:
-                reply = await link.retry(lambda channel, _: channel.call("Workflows", "Progress", request))
-                heartbeats.extend(unpack(StepProgress, step) for step in reply.steps)
+                reply = await link.retry(lambda channel, _: channel.call("Workflows", method, request))
+                records.extend(decode_reply(reply))
 
         async with trio.open_nursery() as nursery:
             for address in filter(None, addresses.values()):
                 nursery.start_soon(query, address)
-        return sorted(heartbeats, key=lambda step: step.path)
+        return records
 
     async def list(
         self,
@@ -891,6 +896,18 @@ class Client:
         Raises:
             UnknownFlow: If the flow or the version does not exist.
         """
+
+    @remote
+    async def apps(self, *, stale: bool = False) -> Sequence[AppView]:
+        """List the apps by name, with their releases and the number of unfinished and parked runs on each."""
+
+    async def workers(self) -> Sequence[WorkerView]:
+        """List the connected workers of all apps. Those of a member that does not respond are omitted."""
+        if len(await self.members(stale=True)) < 2:
+            workers = await self._request("workers")
+        else:
+            workers = await self._gather("Workers", pb.WorkersRequest())
+        return sorted(workers, key=lambda worker: (worker.app, worker.since, worker.member))
 
     async def deploy_flow(self, flow: CompiledFlow, reason: str = "", *, bundle: bool = True) -> int:
         """Upload and deploy a flow, as `graft deploy` does, and return the number of its version.

@@ -22,7 +22,7 @@ from msgspec.structs import astuple
 
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
-from graft.plan.apps import VACANCY_MS
+from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.statuses import ANSWERS, AWAITING, DEADLINE
 
 VERSION: Final = 1  # of the encoding
@@ -597,6 +597,11 @@ class Member(Record):
 
     def key(self) -> bytes:
         return self.id.encode()
+
+    @property
+    def own_slots(self) -> dict[str, int]:
+        """Its slots without those of attached workers, which name the apps and releases of every namespace."""
+        return {kind: count for kind, count in self.slots if not kind.startswith(APP_SLOT)}
 
 
 @frozen

@@ -36,6 +36,9 @@ WORKER_LEFT: Final = "worker_left"
 REPLAY: Final = "replay"
 """A failed attempt that the release cannot continue: it lacks the target, or does not match the history."""
 
+FIX_RELEASE_HINT: Final = "ship a fix or roll back, which retries it without a command"
+"""The remedy for a run that its release cannot continue."""
+
 
 class AppRelease(NamedTuple):
     """A release of an app. `app` is unqualified in a base, and otherwise a stored name."""
@@ -98,3 +101,8 @@ def split_slot_kind(kind: str) -> AppRelease | None:
         return None
     app, _, release = kind.removeprefix(APP_SLOT).removesuffix(_FUNCTIONS).partition("@")
     return AppRelease(app, release)
+
+
+def start_worker_hint(app: str) -> str:
+    """Return the remedy for the steps of an app that has no worker."""
+    return f"start a process that enters the app {app}, or run `graft worker`"

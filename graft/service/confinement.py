@@ -19,6 +19,7 @@ T = TypeVar("T")
 _RUN: Final = ("run_id", "name", "schedule")
 QUALIFIED_FIELDS: Final = {
     "AddedNodes": ("plan",),
+    "AppView": ("name",),
     "CachedView": ("node", "run_id"),
     "Deploy": ("plan",),
     "DeploymentSummary": ("name",),

@@ -48,7 +48,7 @@ from graft.worker.logs.store import LogStore
 if TYPE_CHECKING:
     from graft.api.access import IssuedToken, Receipt, TokenView
     from graft.api.bundle_contents import BundleContents, SentBundle
-    from graft.api.deployments import Deploy
+    from graft.api.deployments import Deploy, WorkerView
     from graft.api.inspection import LogQuery, LogSlice
     from graft.api.interaction import ReplyView
     from graft.api.logs import LogLine
@@ -183,6 +183,9 @@ class LocalService(StateReader):
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
         return self._runs.progress(self._stored(run_id))
+
+    async def workers(self) -> Sequence[WorkerView]:
+        return self._runs.workers(self.namespace)
 
     async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
         read = partial(self._runs.interaction.reply, self._stored(run_id), id)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def _slots(host: Host) -> Mapping[str, float]:
     record = host.engine.state.members.get(host.member)
-    return dict(record.slots) if record is not None else {}
+    return record.own_slots if record is not None else {}
 
 
 def _voters(status: raft.Status) -> list[str]:

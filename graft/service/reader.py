@@ -23,7 +23,7 @@ from graft.statuses import FINAL, INTERRUPTED
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
-    from graft.api.deployments import DeploymentSummary, DeploymentView, ScheduleView
+    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection
     from graft.api.membership import MemberView
     from graft.api.replay_checks import ReplayOutline, TrialInput
@@ -251,6 +251,9 @@ class StateReader(ABC):
 
     async def deployment(self, name: str, version: int = 0) -> DeploymentView:
         return self._local(self._history.deployment(self._stored(name), version))
+
+    async def apps(self) -> Sequence[AppView]:
+        return self._local(self._history.apps(self.namespace))
 
     async def cached(self, node: str = "") -> Sequence[CachedView]:
         return self._local(self._history.cached(self._stored(node), namespace=self.namespace))

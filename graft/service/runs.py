@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import absolute_base, bundle_base
+from graft.api.deployments import DeploymentView, WorkerView
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
@@ -88,7 +89,6 @@ from graft.service.upgrades import (
 from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
-    from graft.api.deployments import DeploymentView
     from graft.api.replay_checks import RunCheck
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.deliveries import DeliveryLog
@@ -713,6 +713,25 @@ class Runs(RunReader):
         return tuple(
             StepProgress(self._paths.path(*key), heartbeat.text, heartbeat.at) for key, heartbeat in heartbeats
         )
+
+    def workers(self, namespace: str) -> list[WorkerView]:
+        """List the workers of a namespace's apps that are connected to this member."""
+        return [
+            WorkerView(
+                app=worker.app,
+                release=worker.release,
+                member=self._host.member,
+                hostname=worker.hostname,
+                pid=worker.pid,
+                identity=worker.identity,
+                since=worker.since,
+                max_steps=worker.capacity,
+                running=worker.running,
+                is_leaving=worker.is_leaving,
+            )
+            for worker in self._host.attached_workers()
+            if worker.namespace == namespace
+        ]
 
     def _key(self, run: Run, path: str | None) -> tuple[int, int, int]:
         if path is None:

@@ -98,8 +98,24 @@ groups:
         annotations:
           summary: "A run of {{ $labels.flow_namespace }}/{{ $labels.flow }} failed"
           runbook: docs/how-to/monitor-a-cluster.md#graftflowfailed
+      - alert: GraftRunsParked
+        expr: max by (job, namespace, flow_namespace, flow) (graft_runs_parked) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The code of {{ $labels.flow_namespace }}/{{ $labels.flow }} cannot continue some of its runs"
+          runbook: docs/how-to/monitor-a-cluster.md#graftrunsparked
+      - alert: GraftStepsWithoutWorker
+        expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="no_worker"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No worker is connected to run {{ $labels.flow_namespace }}/{{ $labels.flow }}"
+          runbook: docs/how-to/monitor-a-cluster.md#graftstepswithoutworker
       - alert: GraftStepsParked
-        expr: max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="parked"}) > 0
+        expr: | # each parked run has a parked step, which GraftRunsParked reports
+          max by (job, namespace, flow_namespace, flow) (graft_steps_blocked{reason="parked"}) > 0
+            unless max by (job, namespace, flow_namespace, flow) (graft_runs_parked) > 0
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -18,6 +18,7 @@ from graft.app.analysis.run_tree import RunTree, is_item
 from graft.app.analysis.step_details import describe_retry
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
+from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
@@ -59,6 +60,8 @@ CAUSE_CODES: Final = {
     "pool": "waiting for capacity in a pool",
     "key": "waiting for its `concurrency` key",
     "member": "no live member can run it",
+    "worker": "no worker of its app is connected",
+    "release": "the release of its app cannot continue it",
     "placement": "why it was placed on its member",
     "job": "its job is pending or running on an external executor",
     "timer": "waiting for a timer",
@@ -193,6 +196,10 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield from _awaited_calls(tree, step)
     elif step.reason == DEADLINE:
         yield Cause("timer", "the deadline has not expired", until=step.due_at)
+    elif step.lacks_worker:
+        yield Cause("worker", f"it continues when a worker connects: {start_worker_hint(tree.view.app)}")
+    elif tree.awaits_release(step):
+        yield Cause("release", f"release {tree.view.release} of {tree.view.app} cannot continue it: {FIX_RELEASE_HINT}")
     elif tree.is_function(step) and not step.reason.startswith(UNPLACEABLE):
         run = tree.view.run_id
         remedy = f"`graft upgrade {run}` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"

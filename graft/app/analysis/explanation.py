@@ -54,6 +54,8 @@ class RunExplanation:
             "status": view.condition,
             "reason": view.reason,
             "waiting": view.waiting,
+            "app": view.app or None,
+            "release": view.release or None,
             "took_ms": self.took_ms,
             "elapsed_ms": self.elapsed_ms,
             "spent": self.total(),

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
+from graft.statuses import GAVE_UP
+from graft.plan.apps import REPLAY
 from graft.api.json_records import walk_steps
 from graft.app.analysis.inspection.nurseries import Nursery, nest
 from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
@@ -71,6 +73,12 @@ class RunTree:
         """Return whether the step is the function of an async flow."""
         node = None if step.call is not None or undone_path(step.path) else self.node(step)
         return node is not None and is_function(node)
+
+    def awaits_release(self, step: StepView) -> bool:
+        """Return whether the step is parked because the release of its app cannot continue it."""
+        if not self.view.app or step.status != "waiting" or not step.reason.startswith(GAVE_UP):
+            return False
+        return step.error is not None and (step.error.type == REPLAY or self.is_function(step))
 
     def is_final(self, step: StepView) -> bool:
         """Return whether the step is a `finally` node."""

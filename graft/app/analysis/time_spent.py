@@ -17,6 +17,7 @@ from graft.statuses import (
     SLEEPING,
     STATUSES,
     UNPLACEABLE,
+    NO_APP_WORKER,
 )
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ ACTIVITIES: Final = {
     "backoff": "backing off after a failure",
     "timer": "sleeping or waiting between iterations",
     "member": "waiting for a member that can run the step",
+    "worker": "waiting for a worker of its app",
     "person": "waiting for a user",
     "signal": "waiting for a signal",
     "doubt": "blocked by an uncertain step",
@@ -133,6 +135,8 @@ class TimeSpent:
                 return "between"
             case "waiting" if event.reason.startswith(SIGNAL):
                 return "signal"
+            case "waiting" if event.reason.startswith(UNPLACEABLE + NO_APP_WORKER):
+                return "worker"
             case "waiting":
                 return "member" if event.reason.startswith(UNPLACEABLE) else "person"
             case "uncertain":

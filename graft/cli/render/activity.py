@@ -39,6 +39,8 @@ INBOX_KINDS = {
     "doubt": "outcome uncertain",
     "parked": "gave up",
     "unplaceable": "no member can run it",
+    "no_worker": "no worker",
+    "unreplayable": "parked by its release",
     "store_full": "store full",
     "signal": "waiting for a webhook",
     "paused": "paused",

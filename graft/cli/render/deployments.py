@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from attrs import asdict
 
+from graft.plan.apps import split_app_base
 from graft import formatting
 from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
 from graft.api.params import ParamView, param_view
@@ -22,6 +23,7 @@ MAX_LISTED_FIRINGS: Final = 5
 
 MAX_LISTED_FILES: Final = 20
 HEAD: Final = ("NAME", "VERSION", "SCHEDULES", "TRIGGERS", "SINCE", "NOTE")
+HEAD_WITH_APP: Final = (HEAD[0], "APP", *HEAD[1:])
 
 
 def trigger_record(trigger: TriggerView) -> dict[str, Any]:
@@ -59,9 +61,10 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
         yield "  " + "  ".join(filter(None, (formatting.timestamp(event.at), event.event, result)))
 
 
-def flow_row(flow: DeploymentSummary) -> list[Span]:
+def flow_row(flow: DeploymentSummary, *, with_app: bool) -> list[Span]:
+    app = [(flow.app or "-", "")] if with_app else []
     counts = [(str(count or "-"), "") for count in (flow.version, flow.schedule_count, flow.trigger_count)]
-    return [(flow.name, ""), *counts, (formatting.timestamp(flow.activated_at), ""), (flow.note, "dim")]
+    return [(flow.name, ""), *app, *counts, (formatting.timestamp(flow.activated_at), ""), (flow.note, "dim")]
 
 
 def flow_record(flow: DeploymentSummary) -> dict[str, Any]:
@@ -84,6 +87,8 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
     state = f"current since {formatting.timestamp(flow.activated_at)} {flow.note}"
     state = state if deployment.number == flow.version else f"the current version is {flow.version}"
     yield [(flow.name, "bold"), (f"  version {deployment.number}", ""), (f"  {state}", "dim")]
+    if (release := split_app_base(deployment.content.base)) is not None:
+        yield [(f"  app {release.app}, release {release.release}", "dim")]
     yield from ([(f"  {line}", "")] for line in plan.doc.splitlines())
     sections = {
         "Params": [_describe_param(param_view(param)) for param in plan.root.params],

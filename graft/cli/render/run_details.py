@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from graft.cli.render.summary import app_advice_lines
 from graft import formatting
 from graft.api.bundles import split_base
 from graft.api.json_records import OMITTED, TIMESTAMPS
@@ -139,6 +140,7 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     if view.paused == STORE_FULL and view.waiting:
         yield [(f"  waiting for {display_reason(view.waiting)}", "yellow")]
+    yield from app_advice_lines(view)
 
 
 def build_board(view: RunView, updates: Sequence[StepProgress] = ()) -> Board:

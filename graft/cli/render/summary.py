@@ -19,6 +19,7 @@ from graft.api.json_records import walk_steps
 from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
+from graft.app.analysis.run_tree import RunTree
 from graft.app.analysis.step_details import GROUP_LINES, failed_attempt_tail
 from graft.app.analysis.unschedulable import is_unplaceable
 from graft.cli.options.verbosity import FAILED, NONE, Verbosity
@@ -29,6 +30,7 @@ from graft.cli.render.terminal import Paint, is_terminal, note, out_value, suppo
 from graft.engine.driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
+from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
@@ -218,6 +220,8 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             (f"graft show {run}{flags}", "show what it is waiting for"),
             *_response_commands(waiting, run, flags),
         ]
+        if _app_advice(view):
+            return [*commands, (f"graft status{flags}", "show the app's releases and workers")]
         if undo := next((step.path for step in waiting if undone_path(step.path) is not None), None):
             commands.append((f"graft resolve {quote(f'{run}/{undo}')} --did{flags}", "if you undid it yourself"))
         if blocking_reason(view):
@@ -234,6 +238,23 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def _app_advice(view: RunView) -> list[str]:
+    """Return the remedies for the steps that wait for a worker or for another release."""
+    if not view.app:
+        return []
+    tree = RunTree(view)
+    advice = []
+    if any(step.lacks_worker for step in tree.steps.values()):
+        advice.append(f"the run continues when a worker connects: {start_worker_hint(view.app)}")
+    if any(map(tree.awaits_release, tree.steps.values())):
+        advice.append(f"release {view.release} cannot continue the run: {FIX_RELEASE_HINT}")
+    return advice
+
+
+def app_advice_lines(view: RunView) -> Iterator[list[Span]]:
+    yield from ([(f"  {text}", "yellow")] for text in _app_advice(view))
 
 
 def _has_diverged(step: StepView) -> bool:
@@ -285,7 +306,8 @@ def waiting_lines(view: RunView) -> Iterator[list[Span]]:
     deadlines = (step.due_at for step in walk_steps(view.steps) if step.reason == DEADLINE and step.due_at)
     if (due_at := min(deadlines, default=0)) and not view.paused:
         yield [(f"  a deadline passes at {formatting.timestamp(due_at)}; a local run must be resumed for that", "dim")]
-    if any(map(is_unplaceable, steps)):
+    yield from app_advice_lines(view)
+    if not view.app and any(map(is_unplaceable, steps)):
         yield from _unschedulable_advice()
 
 

@@ -18,7 +18,7 @@ from graft.engine.records import NONE, Release, Run, Step
 from graft.engine.scheduler import fairness
 from graft.engine.state import State
 from graft.namespaces import unqualified
-from graft.plan import ErrorRecord
+from graft.plan import ErrorRecord, Node
 from graft.plan.apps import REPLAY, app_base, release_key, release_of
 from graft.plan.calls import is_function
 from graft.statuses import FINAL, GAVE_UP, MOVED
@@ -87,11 +87,16 @@ def _move(s: State, run: Run, release: Release, why: str = "") -> None:
 # Steps that a release cannot continue
 
 
+def awaits_code(step: Step, node: Node) -> bool:
+    """Return whether a step of any run is parked because the code cannot continue it, which parks the run."""
+    if not State.is_parked(step) or step.error is None:
+        return False
+    return is_function(node) or (bool(step.release) and step.error.type == REPLAY)
+
+
 def awaits_release(s: State, step: Step) -> bool:
     """Return whether a step is parked because of the code of its release."""
-    if not (step.release and s.is_parked(step) and step.error is not None):
-        return False
-    return step.error.type == REPLAY or is_function(s.node_of(step))
+    return bool(step.release) and awaits_code(step, s.node_of(step))
 
 
 def _untried_release(s: State, run: Run) -> Release | None:

@@ -77,7 +77,10 @@ class UsageMeter:
         flows = [flow for flow in view.deployments() if self._owns(flow.name)]
         plans.update(schedule.plan for schedule in schedules)
         plans.update(version.plan for flow in flows for version in flow.versions)
-        for record in (*schedules, *flows):
+        releases = [release for release in view.releases() if self._owns(release.app)]
+        plans.update(flow.plan for release in releases for flow in release.flows)
+        apps = filter(None, map(view.app, {release.app for release in releases}))
+        for record in (*schedules, *flows, *releases, *apps):
             total.add_row(row := record.stored() or b"")
             bundles.update(referenced_bundles(row))
         for plan in plans:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from urllib.parse import quote
 
+from graft.plan.apps import split_app_base
 from graft.api.deployments import (
     Deploy,
     DeploymentSummary,
@@ -57,6 +58,7 @@ def _describe(trigger: Trigger, pending: int) -> TriggerView:
 
 def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSummary:
     version = deployment.current
+    app, release = split_app_base(version.base) or ("", "")
     return DeploymentSummary(
         deployment.name,
         _plan(view, version).doc,
@@ -65,6 +67,8 @@ def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSum
         deployment.note,
         len(version.schedules),
         len(version.triggers),
+        app,
+        release,
     )
 
 

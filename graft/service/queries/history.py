@@ -77,7 +77,7 @@ from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
-    from graft.api.deployments import DeploymentSummary, DeploymentView
+    from graft.api.deployments import AppView, DeploymentSummary, DeploymentView
     from graft.api.inspection import Inspection, RunAssessment
     from graft.raft.driver.overlay import Overlay
     from graft.service.queries.anomalies.assessor import Assessor
@@ -299,6 +299,12 @@ class RunReader:
         from graft.service.queries.deployment_views import deployment_view
 
         return deployment_view(self._view, name, version)
+
+    def apps(self, namespace: str | None = None) -> list[AppView]:
+        """List the apps by name, with their releases."""
+        from graft.service.queries.apps import app_views
+
+        return [] if self._waits is None else app_views(self._waits.engine.state, namespace)
 
     def cached(self, node: str = "", limit: int = MAX_CACHED, namespace: str | None = None) -> list[CachedView]:
         """List cached results, newest first, optionally for one flow, group or `FLOW/NODE`."""

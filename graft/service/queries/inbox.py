@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -14,17 +14,19 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.operations.releases import awaits_code
 from graft.engine.records import NONE, Run, Step
 from graft.engine.state import BLOCKED, State
 from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import unqualified
 from graft.plan.actions import WaitAction
+from graft.plan.apps import FIX_RELEASE_HINT, release_of, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
 from graft.plan.types import render_type
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import step_reason
-from graft.statuses import FINAL, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL
+from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL, UNPLACEABLE
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -75,12 +77,19 @@ def paused_firings(view: StateView) -> Iterator[InboxItem]:
             yield InboxItem("", trigger.flow, unqualified(trigger.name), "trigger", display_reason(PAUSED), since)
 
 
-def _parked_items(view: StateView, paths: Paths, run: Run, steps: Iterable[Step]) -> Iterator[InboxItem]:
+def _parked_items(
+    view: StateView, values: Values, paths: Paths, run: Run, steps: Iterable[Step]
+) -> Iterator[InboxItem]:
     """Yield the items of a run's parked steps. Each dates from its parking, if that is a recent event."""
     undated = {(step.scope, step.ordinal, step.status): step for step in steps}
 
     def item(step: Step, since: int) -> InboxItem:
         path = paths.path(run.no, step.scope, step.ordinal)
+        node = paths.node(values.scope(run.no, step.scope), step.ordinal)
+        if step.release and awaits_code(step, node):
+            cause = step.reason.removeprefix(f"{GAVE_UP}: ")
+            text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
+            return InboxItem(run.id, run.name, path, "unreplayable", text, since)
         return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since)
 
     for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
@@ -91,6 +100,24 @@ def _parked_items(view: StateView, paths: Paths, run: Run, steps: Iterable[Step]
             return
     for step in undated.values():
         yield item(step, step.started_wall)
+
+
+def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step]) -> InboxItem:
+    """Return one item for the steps of a run that nothing can run, all for the same reason."""
+    first = min(steps, key=lambda step: (step.scope, step.ordinal))
+    path = paths.path(run.no, first.scope, first.ordinal)
+    since = first.started_wall or run.started_wall
+    reason = first.reason + (f" (also {counted(len(steps) - 1, 'other step')})" if len(steps) > 1 else "")
+    release = release_of(run.name, run.base)
+    if release is None:
+        text = f"{reason}; start a member that can run it, or use `graft cancel`"
+        return InboxItem(run.id, run.name, path, "unplaceable", text, since)
+
+    # The function of an async flow may have started long before the last worker left.
+    if (app := view.app(release.app)) is not None and app.vacant_since:
+        since = max(since, app.vacant_since + view.meta().clock_offset)
+    text = f"{reason.removeprefix(UNPLACEABLE)}; {start_worker_hint(unqualified(release.app))}"
+    return InboxItem(run.id, run.name, path, "no_worker", text, since)
 
 
 def waiting_steps(
@@ -154,10 +181,6 @@ def waiting_steps(
         elif State.is_parked(step):
             parked[run.no].append(step)
     for no, group in parked.items():
-        yield from _parked_items(view, paths, values.run(no), group)
-    for (no, reason), group in stranded.items():
-        run, first = values.run(no), min(group, key=lambda step: (step.scope, step.ordinal))
-        others = f" (also {counted(len(group) - 1, 'other step')})" if len(group) > 1 else ""
-        text = f"{reason}{others}; start a member that can run it, or use `graft cancel`"
-        path, since = paths.path(no, first.scope, first.ordinal), first.started_wall or run.started_wall
-        yield InboxItem(run.id, run.name, path, "unplaceable", text, since)
+        yield from _parked_items(view, values, paths, values.run(no), group)
+    for (no, _), group in stranded.items():
+        yield _stranded_item(view, paths, values.run(no), group)

@@ -10,6 +10,7 @@ import msgspec
 from attrs import asdict
 from msgspec.structs import replace
 
+from graft.plan.apps import split_app_base
 from graft import formatting
 from graft.api.runs import (
     WIDE_MAP,
@@ -146,6 +147,7 @@ def index_before(cursor: int) -> int:
 
 
 def summary(run: Run, waiting: str | None = None) -> RunSummary:
+    app, release = split_app_base(run.base) or ("", "")
     return RunSummary(
         run_id=run.id,
         name=run.name,
@@ -163,6 +165,8 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         cost=run.cost,
         tolerated=0 if run.status in BAD else run.tolerated,
         error_line=error_line(run.error),
+        app=app,
+        release=release,
     )
 
 

@@ -54,6 +54,9 @@ from graft.transport.proto.records_pb2 import Deploy as Deploy
 from graft.transport.proto.records_pb2 import RunRetention as RunRetention
 from graft.transport.proto.records_pb2 import TriggerView as TriggerView
 from graft.transport.proto.records_pb2 import FiringView as FiringView
+from graft.transport.proto.records_pb2 import AppView as AppView
+from graft.transport.proto.records_pb2 import ReleaseView as ReleaseView
+from graft.transport.proto.records_pb2 import WorkerView as WorkerView
 from graft.transport.proto.records_pb2 import CachedView as CachedView
 from graft.transport.proto.records_pb2 import AuditPage as AuditPage
 from graft.transport.proto.records_pb2 import QuotaView as QuotaView
@@ -733,6 +736,28 @@ class TrialRequest(_message.Message):
     start: int
     read: Read
     def __init__(self, run_id: _Optional[str] = ..., scope: _Optional[int] = ..., start: _Optional[int] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class AppsRequest(_message.Message):
+    __slots__ = ("read",)
+    READ_FIELD_NUMBER: _ClassVar[int]
+    read: Read
+    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class AppsReply(_message.Message):
+    __slots__ = ("apps",)
+    APPS_FIELD_NUMBER: _ClassVar[int]
+    apps: _containers.RepeatedCompositeFieldContainer[_records_pb2.AppView]
+    def __init__(self, apps: _Optional[_Iterable[_Union[_records_pb2.AppView, _Mapping]]] = ...) -> None: ...
+
+class WorkersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WorkersReply(_message.Message):
+    __slots__ = ("workers",)
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    workers: _containers.RepeatedCompositeFieldContainer[_records_pb2.WorkerView]
+    def __init__(self, workers: _Optional[_Iterable[_Union[_records_pb2.WorkerView, _Mapping]]] = ...) -> None: ...
 
 class DeploymentsRequest(_message.Message):
     __slots__ = ("read",)

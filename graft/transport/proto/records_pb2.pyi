@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,8 @@ class RunSummary(_message.Message):
     COST_FIELD_NUMBER: _ClassVar[int]
     TOLERATED_FIELD_NUMBER: _ClassVar[int]
     ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -40,10 +42,12 @@ class RunSummary(_message.Message):
     cost: float
     tolerated: int
     error_line: str
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ...) -> None: ...
+    app: str
+    release: str
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +71,8 @@ class RunView(_message.Message):
     COST_FIELD_NUMBER: _ClassVar[int]
     TOLERATED_FIELD_NUMBER: _ClassVar[int]
     ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +106,8 @@ class RunView(_message.Message):
     cost: float
     tolerated: int
     error_line: str
+    app: str
+    release: str
     params: bytes
     outputs: bytes
     error: bytes
@@ -117,7 +125,7 @@ class RunView(_message.Message):
     is_log_empty: bool
     templates: bytes
     left_out: int
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -847,7 +855,7 @@ class MomentView(_message.Message):
     def __init__(self, at: _Optional[int] = ..., run_id: _Optional[str] = ..., why: _Optional[str] = ..., missed: _Optional[int] = ...) -> None: ...
 
 class DeploymentSummary(_message.Message):
-    __slots__ = ("name", "doc", "version", "activated_at", "note", "schedule_count", "trigger_count")
+    __slots__ = ("name", "doc", "version", "activated_at", "note", "schedule_count", "trigger_count", "app", "release")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DOC_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -855,6 +863,8 @@ class DeploymentSummary(_message.Message):
     NOTE_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_COUNT_FIELD_NUMBER: _ClassVar[int]
     TRIGGER_COUNT_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     name: str
     doc: str
     version: int
@@ -862,7 +872,9 @@ class DeploymentSummary(_message.Message):
     note: str
     schedule_count: int
     trigger_count: int
-    def __init__(self, name: _Optional[str] = ..., doc: _Optional[str] = ..., version: _Optional[int] = ..., activated_at: _Optional[int] = ..., note: _Optional[str] = ..., schedule_count: _Optional[int] = ..., trigger_count: _Optional[int] = ...) -> None: ...
+    app: str
+    release: str
+    def __init__(self, name: _Optional[str] = ..., doc: _Optional[str] = ..., version: _Optional[int] = ..., activated_at: _Optional[int] = ..., note: _Optional[str] = ..., schedule_count: _Optional[int] = ..., trigger_count: _Optional[int] = ..., app: _Optional[str] = ..., release: _Optional[str] = ...) -> None: ...
 
 class DeploymentView(_message.Message):
     __slots__ = ("summary", "versions", "number", "content", "triggers")
@@ -957,6 +969,62 @@ class FiringView(_message.Message):
     reason: str
     repeats: int
     def __init__(self, at: _Optional[int] = ..., event: _Optional[str] = ..., outcome: _Optional[str] = ..., run_id: _Optional[str] = ..., reason: _Optional[str] = ..., repeats: _Optional[int] = ...) -> None: ...
+
+class AppView(_message.Message):
+    __slots__ = ("name", "releases", "current", "current_since", "vacant_since")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RELEASES_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_SINCE_FIELD_NUMBER: _ClassVar[int]
+    VACANT_SINCE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    releases: _containers.RepeatedCompositeFieldContainer[ReleaseView]
+    current: str
+    current_since: int
+    vacant_since: int
+    def __init__(self, name: _Optional[str] = ..., releases: _Optional[_Iterable[_Union[ReleaseView, _Mapping]]] = ..., current: _Optional[str] = ..., current_since: _Optional[int] = ..., vacant_since: _Optional[int] = ...) -> None: ...
+
+class ReleaseView(_message.Message):
+    __slots__ = ("release", "registered_at", "max_steps", "running_steps", "live_runs", "parked_runs", "steps_without_worker")
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    REGISTERED_AT_FIELD_NUMBER: _ClassVar[int]
+    MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_STEPS_FIELD_NUMBER: _ClassVar[int]
+    LIVE_RUNS_FIELD_NUMBER: _ClassVar[int]
+    PARKED_RUNS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_WITHOUT_WORKER_FIELD_NUMBER: _ClassVar[int]
+    release: str
+    registered_at: int
+    max_steps: int
+    running_steps: int
+    live_runs: int
+    parked_runs: int
+    steps_without_worker: int
+    def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ...) -> None: ...
+
+class WorkerView(_message.Message):
+    __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving")
+    APP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    HOSTNAME_FIELD_NUMBER: _ClassVar[int]
+    PID_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    IS_LEAVING_FIELD_NUMBER: _ClassVar[int]
+    app: str
+    release: str
+    member: str
+    hostname: str
+    pid: int
+    identity: str
+    since: int
+    max_steps: int
+    running: int
+    is_leaving: bool
+    def __init__(self, app: _Optional[str] = ..., release: _Optional[str] = ..., member: _Optional[str] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., identity: _Optional[str] = ..., since: _Optional[int] = ..., max_steps: _Optional[int] = ..., running: _Optional[int] = ..., is_leaving: bool = ...) -> None: ...
 
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")

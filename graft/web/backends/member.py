@@ -18,7 +18,7 @@ from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides
 
-UNREPLICATED = ("logs", "log_slices", "progress")  # each member has only those of its own attempts
+UNREPLICATED = ("logs", "log_slices", "progress", "workers")  # each member has only its own
 
 
 def peer_client(host: WebHost, namespace: str = DEFAULT_NAMESPACE) -> Client:

@@ -42,6 +42,7 @@ class RunDetail:
         parent: For a hook, the run that triggered it.
         last_event: The `seq` of the latest event.
         cost: The cost of its finished attempts.
+        app: The app whose workers run it, or "". `release` is the release that it belongs to now.
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
     """
@@ -74,6 +75,8 @@ class RunDetail:
     hooks: tuple[RunLink, ...]
     last_event: int
     cost: float
+    app: str
+    release: str
     version: int | None = None
     current_version: int | None = None
 

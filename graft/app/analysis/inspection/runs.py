@@ -57,6 +57,8 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         hooks=tuple(RunLink(hook.run_id, hook.name, hook.condition) for hook in view.hooks),
         last_event=outline.seq,
         cost=view.cost,
+        app=view.app,
+        release=view.release,
     )
 
 

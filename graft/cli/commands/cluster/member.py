@@ -8,6 +8,10 @@ from typing import TYPE_CHECKING
 import attrs
 import click
 
+from graft.plan.apps import APPS_SINCE
+from graft.cli.render.apps import app_records, print_apps
+from graft.cli.read_session import read
+from graft.app.data_directory import has_owner
 from graft.api import exit_codes
 from graft.api.json_records import member_record, status_record
 from graft.api.membership import RegionReport
@@ -26,7 +30,7 @@ from graft.cli.options.stale import suggesting_stale, warn_stale
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, note, out, out_json
-from graft.errors import GraftError, UsageError
+from graft.errors import Denied, GraftError, UsageError
 from graft.plan.quantities import render_size
 from graft.plan.types import convert
 from graft.safe_text import plain_text
@@ -34,6 +38,7 @@ from graft.safe_text import plain_text
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from graft.api.deployments import AppView, WorkerView
     from graft.api.membership import ChangeResult, ClusterStatus, MemberView
     from graft.client import Client
 
@@ -212,28 +217,60 @@ def finalize_upgrade(plan: bool, as_json: bool, location: Location) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @location_options
 def status_command(as_json: bool, location: Location) -> int:
-    """Show a cluster's leader, log, storage and members.
+    """Show a cluster's leader, log, storage and members, and the apps of a namespace with their releases and workers.
 
     If members have regions, also shows which region losses the cluster and its blobs would survive.
 
     Queries --server, or the process that owns the data directory. Exits with 6 if the responding member has no quorum.
     """
 
-    async def body(client: Client) -> tuple[ClusterStatus, Sequence[MemberView], RegionReport | None]:
-        status, members = await client.status(), await client.members(stale=True)
+    async def body(client: Client) -> int:
+        status = await client.status()
+        members = await client.members(stale=True)
         has_regions = status.has_quorum and any(member.region for member in members)
-        return status, members, await _regions(client) if has_regions else None
+        regions = await _regions(client) if has_regions else None
+        apps, workers = await _apps(client, status)
+        if as_json:
+            record = status_record(status) | {"members": [member_record(member, stale=True) for member in members]}
+            record |= {"regions": None if regions is None else attrs.asdict(regions)}
+            out_json(record | app_records(apps, workers))
+        else:
+            _print_status(status, members)
+            if regions is not None:
+                out()
+                print_regions(regions)
+            if apps:
+                out()
+                print_apps(apps, workers)
+        return exit_codes.SUCCEEDED if status.has_quorum else exit_codes.UNREACHABLE
 
-    status, members, regions = call_cluster(location, body)
-    if as_json:
-        record = status_record(status) | {"members": [member_record(member, stale=True) for member in members]}
-        out_json(record | {"regions": None if regions is None else attrs.asdict(regions)})
-    else:
-        _print_status(status, members)
-        if regions is not None:
-            out()
-            print_regions(regions)
-    return exit_codes.SUCCEEDED if status.has_quorum else exit_codes.UNREACHABLE
+    if not location.is_remote and not has_owner(location.data):
+        _print_stored_apps(location, as_json=as_json)
+    return call_cluster(location, body)
+
+
+async def _apps(client: Client, status: ClusterStatus) -> tuple[Sequence[AppView], Sequence[WorkerView]]:
+    """Return the apps and their workers. Unlike the rest of the status, they need a role in the namespace."""
+    if status.cluster_version < APPS_SINCE:
+        return (), ()
+    try:
+        apps = await client.apps(stale=True)
+    except Denied as error:
+        note(plain_text(f"apps were not listed: {error.message}"))
+        return (), ()
+    return apps, await client.workers() if apps else ()
+
+
+def _print_stored_apps(location: Location, *, as_json: bool) -> None:
+    """Print the apps of a data directory without an owner, since that is its state whenever no worker is running."""
+    try:
+        apps = read(location, lambda reader: reader.apps())
+    except GraftError:
+        return  # The caller reports that no process is serving it.
+    if apps and as_json:
+        out_json(app_records(apps, ()))
+    elif apps:
+        print_apps(apps, ())
 
 
 async def _regions(client: Client) -> RegionReport | None:

@@ -23,6 +23,7 @@ from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read, read_or_stale, run_async
 from graft.cli.render.deployments import (
     HEAD,
+    HEAD_WITH_APP,
     deployment_lines,
     deployment_record,
     flow_record,
@@ -65,7 +66,9 @@ def ls(stale: bool, as_json: bool, location: Location) -> None:
     elif not flows:
         note("no deployed flows; add one with `graft deploy FLOW`")
     else:
-        print_table(HEAD, list(map(flow_row, flows)), shrink_column=len(HEAD) - 1)
+        with_app = any(flow.app for flow in flows)
+        head = HEAD_WITH_APP if with_app else HEAD
+        print_table(head, [flow_row(flow, with_app=with_app) for flow in flows], shrink_column=len(head) - 1)
         if any(flow.schedule_count or flow.trigger_count for flow in flows):
             warn_if_no_scheduler(location, SCHEDULER_HINT)
 

@@ -10,6 +10,7 @@ import click
 
 from graft import formatting
 from graft.api.json_records import inbox_record
+from graft.api.runs import APP_KINDS
 from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def command(stale: bool, as_json: bool, location: Location) -> None:
-    """List pending approvals, uncertain steps, steps that gave up or have no member, and paused runs, oldest first.
+    """List approvals, uncertain steps, steps that gave up or have no member or worker, and paused runs, oldest first.
 
     Schedules and triggers are listed while a restore or a forced failover keeps them paused, as are the signal waits
     of the runs that it affects. If the cluster accepts webhooks, all signal waits are listed with their URLs.
@@ -76,6 +77,8 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
             yield [(f"  curl -d '{{}}' {item.address}", "")]
     elif item.kind == "unplaceable":
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
+    elif item.kind in APP_KINDS:
+        yield [(f"  graft status{flags}", ""), ("    shows the app's releases and workers", "dim")]
     elif item.kind == "store_full":
         yield [(f"  graft status{flags}", "")]
         if not location.is_remote:  # only a server resumes the runs that an earlier process paused

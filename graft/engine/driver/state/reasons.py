@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from graft.statuses import NO_APP_WORKER, UNPLACEABLE
 from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
 from graft.plan.spilled import summarize
@@ -21,6 +22,7 @@ _UNUSABLE: Final = re.compile(rf"^{CHECK_INCONCLUSIVE}: (?:output_schema|too_lar
 UNUSABLE: Final = "its check says that it happened, but the result cannot be used: "
 
 DISPLAY_PHRASES: Final = {
+    UNPLACEABLE + NO_APP_WORKER: NO_APP_WORKER,
     "between two rounds": "between iterations",
     "nobody answered in time": "the wait timed out",
     "it cannot start yet: ": "deferred: ",

@@ -28,6 +28,8 @@ from graft.engine.records import (
     RESULTS,
     REUSED_ITEMS,
     RUN_TABLES,
+    App,
+    Release,
     Deployment,
     Member,
     Meta,
@@ -205,6 +207,13 @@ class StateView:
     def deployment(self, name: str) -> Deployment | None:
         deployment: Deployment | None = self._record("meta", Deployment(name=name).key())
         return deployment
+
+    def app(self, name: str) -> App | None:
+        app: App | None = self._record("meta", App(name=name).key())
+        return app
+
+    def releases(self) -> list[Release]:
+        return [self._decoded("meta", data) for _, data in self.scan("meta", b"release:", b"release;")]
 
     def cached_result(self, key: bytes) -> CachedResult | None:
         data = self.get("meta", key)

@@ -1,4 +1,4 @@
-"""Metrics by flow.
+"""Metrics by flow and by app.
 
 Only the leader counts events, and only those of its own term, so a sum over members includes none twice. Gauges are
 reported by every member, so alerts on them survive a failover. These metrics have their own registry, because the
@@ -12,6 +12,8 @@ from typing import Final
 
 from attrs import Factory, define
 
+from graft.engine.operations.releases import awaits_code
+from graft.service.queries.apps import app_views
 from graft.api.inspection import KINDS
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -22,7 +24,7 @@ from graft.engine.state import State
 from graft.engine.steps import GENERATION_BITS
 from graft.interfaces import Counter, Gauge, Histogram
 from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error_type, starts_attempt
-from graft.namespaces import namespace_of, unqualified
+from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
 from graft.statuses import BAD, FINAL
@@ -51,10 +53,21 @@ QUEUE_SECONDS: Final = Histogram(
 )
 ANOMALIES: Final = Counter("graft_anomalies_total", "Anomalies detected in runs.", (*FLOW, "kind"))
 BLOCKED: Final = Gauge(
-    "graft_steps_blocked", "Steps that are `parked`, `uncertain` or `unplaceable`.", (*FLOW, "reason")
+    "graft_steps_blocked", "Steps that are `parked`, `uncertain` or `unplaceable`, or have `no_worker`.", (*FLOW, "reason")
 )
+PARKED_RUNS: Final = Gauge("graft_runs_parked", "Runs that their code cannot replay or continue.", FLOW)
 LATE_SECONDS: Final = Gauge("graft_schedule_late_seconds", "How long a scheduled run is overdue or queued.", FLOW)
 SKIPPED: Final = Gauge("graft_schedules_skipped", "Active schedules whose latest time started no run.", FLOW)
+
+APP: Final = ("flow_namespace", "app")
+APP_INFO: Final = Gauge("graft_app_info", "The current release of an app; always 1.", (*APP, "release"))
+APP_RELEASES: Final = Gauge("graft_app_releases", "Releases that are current, or have workers or unfinished runs.", APP)
+APP_WORKERS: Final = Gauge("graft_app_workers", "Workers connected to this member.", APP)
+APP_SLOTS: Final = Gauge("graft_app_slots", "Steps that an app's workers in the cluster can run at once.", APP)
+APP_RUNNING: Final = Gauge("graft_app_steps_running", "Steps running on an app's workers in the cluster.", APP)
+APP_RUNS: Final = Gauge(
+    "graft_app_runs_live", "Unfinished runs on the `current` release, or on `another` one.", (*APP, "on_release")
+)
 
 
 @define
@@ -67,7 +80,7 @@ class _LiveRun:
 
 
 class FlowMetrics(MemberObserver):
-    """An observer that records run and step metrics. The first `max_flows` flows get their own labels."""
+    """An observer that records run and step metrics. The first `max_flows` flows and apps get their own labels."""
 
     def __init__(self, host: Host, registry: Registry, max_flows: int) -> None:
         self._host, self._registry, self._max_flows = host, registry, max_flows
@@ -176,9 +189,17 @@ class FlowMetrics(MemberObserver):
         """Return the gauges that describe the current state."""
         state, now = self._host.engine.state, self._host.environment.flow_clock.wall()
         gauges = Registry().totals
+        parked_runs: set[int] = set()
         for key in state.blocked:
-            if reason := _blocked_reason(state.steps[key]):
-                gauges[BLOCKED][*self._labels(state.runs[key[0]].name), reason] += 1
+            step = state.steps[key]
+            run = state.runs[step.run]
+            if reason := _blocked_reason(step, run):
+                gauges[BLOCKED][*self._labels(run.name), reason] += 1
+            if reason == "parked" and awaits_code(step, state.node_of(step)):
+                parked_runs.add(run.no)
+        for number in parked_runs:
+            gauges[PARKED_RUNS][self._labels(state.runs[number].name)] += 1
+        self._sample_apps(gauges)
         queued = (run for run in state.runs.values() if run.status == "queued" and run.schedule)
         due = [(run.name, run.started_wall) for run in queued if not (run.backfill or run.paused)]
         for schedule in state.schedules.values():
@@ -190,12 +211,28 @@ class FlowMetrics(MemberObserver):
             gauges[LATE_SECONDS][labels] = max(gauges[LATE_SECONDS][labels], _seconds(since, now))
         return gauges
 
+    def _sample_apps(self, gauges: Measurements) -> None:
+        """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""
+        workers = [qualify(worker.namespace, worker.app) for worker in self._host.attached_workers()]
+        for rank, app in enumerate(app_views(self._host.engine.state)):
+            is_named = rank < self._max_flows
+            labels = (namespace_of(app.name), unqualified(app.name)) if is_named else (OTHER, OTHER)
+            if is_named and app.current:
+                gauges[APP_INFO][*labels, app.current] = 1
+            gauges[APP_RELEASES][labels] += len(app.releases_in_use)
+            gauges[APP_WORKERS][labels] += workers.count(app.name)
+            for release in app.releases:
+                gauges[APP_SLOTS][labels] += release.max_steps
+                gauges[APP_RUNNING][labels] += release.running_steps
+                on_release = "current" if release.release == app.current else "another"
+                gauges[APP_RUNS][*labels, on_release] += release.live_runs
 
-def _blocked_reason(step: Step) -> str:
+
+def _blocked_reason(step: Step, run: Run) -> str:
     if step.status == "uncertain":
         return "uncertain"
     if State.is_stranded(step):
-        return "unplaceable"
+        return "no_worker" if State.release_name(run) else "unplaceable"
     return "parked" if State.is_parked(step) else ""
 
 

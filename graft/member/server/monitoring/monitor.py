@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from graft.engine.operations.releases import awaits_code
+from graft.engine.effects import Happened
 from graft.config import Settings
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -23,19 +25,20 @@ from graft.observability.instruments import Measurements, Registry
 from graft.observability.logs import RUN_LOGGER
 from graft.plan import ErrorRecord
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks
-from graft.statuses import BAD
+from graft.statuses import BAD, GAVE_UP
 from graft.worker import Assignment
 
 if TYPE_CHECKING:
     from graft.member.server.monitoring.otlp import OtlpExporter
 
 log = logging.getLogger(RUN_LOGGER)
+cluster_log = logging.getLogger("graft.cluster")  # Unlike the other, it is enabled in every log format.
 
 FLUSH_SECONDS: Final = 5.0  # for the pending traces at shutdown
 
 
 class RunLog(MemberObserver):
-    """An observer that logs the runs that were requested from this member and, on the leader, those that fail."""
+    """An observer that logs the runs that this member was asked to start and, on the leader, those that fail or park."""
 
     def __init__(self, host: Host, cluster: str) -> None:
         self._host, self._cluster = host, cluster
@@ -43,6 +46,21 @@ class RunLog(MemberObserver):
     def run_started(self, run_id: str) -> None:
         if log.isEnabledFor(logging.INFO) and (run := self._host.view.run_by_id(run_id)) is not None:
             log.info("run %s started", run.id, extra=self._fields(run))
+
+    def run_changed(self, batch: Happened) -> None:
+        state = self._host.engine.state
+        for event in batch.events:
+            if not (event.kind == "waiting" and event.reason.startswith(GAVE_UP) and self._host.driver.leads):
+                continue
+            step = state.steps.get((batch.run, event.scope, event.ordinal))
+            if step is not None and step.error is not None and awaits_code(step, state.node_of(step)):
+                path = self._host.paths.path(batch.run, event.scope, event.ordinal)
+                fields = self._fields(state.runs[batch.run]) | {"step": path, "error_type": step.error.type}
+                by = f" by release {step.release}" if step.release else ""
+                cluster_log.warning(
+                    "run %s was parked%s: %s", batch.run_id, by, step.error.title, extra=fields | {"request_id": ""}
+                )
+                return
 
     def run_finished(self, number: int) -> None:
         if not (log.isEnabledFor(logging.WARNING) and self._host.driver.leads):

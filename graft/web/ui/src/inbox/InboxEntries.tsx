@@ -19,6 +19,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   schedule: ["Paused schedule", "warning", Pause],
   trigger: ["Paused trigger", "warning", Pause],
   unplaceable: ["No member can run it", "warning", CircleHelp],
+  no_worker: ["No worker is connected", "warning", CircleHelp],
+  unreplayable: ["Parked by its release", "danger", OctagonAlert],
   store_full: ["Store full", "danger", OctagonAlert],
 };
 

@@ -1,0 +1,84 @@
+"""Text and JSON output for apps, their releases and their workers."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from attrs import asdict
+
+from graft import formatting
+from graft.api.deployments import AppView, ReleaseView, WorkerView
+from graft.api.timestamps import iso
+from graft.cli.render.styles import Span
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import Paint, out
+from graft.plan.apps import start_worker_hint
+from graft.safe_text import plain_text
+
+RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")
+WORKER_COLUMNS: Final = ("WORKER", "APP", "RELEASE", "MEMBER", "SINCE", "RUNNING")
+
+
+def app_records(apps: Sequence[AppView], workers: Sequence[WorkerView]) -> dict[str, Any]:
+    """Return the keys `apps` and `workers` of `graft status --json`."""
+    return {
+        "apps": [_app_record(app) for app in apps],
+        "workers": [asdict(worker) | {"since": iso(worker.since)} for worker in workers],
+    }
+
+
+def _app_record(app: AppView) -> dict[str, Any]:
+    return asdict(app) | {
+        "current": app.current or None,
+        "current_since": iso(app.current_since),
+        "vacant_since": iso(app.vacant_since),
+        "releases": [asdict(release) | {"registered_at": iso(release.registered_at)} for release in app.releases],
+    }
+
+
+def print_apps(apps: Sequence[AppView], workers: Sequence[WorkerView]) -> None:
+    """Print the releases that are in use, the workers, and what needs attention."""
+    rows = [_release_row(app, release) for app in apps for release in app.releases_in_use]
+    print_table(RELEASE_COLUMNS, rows, shrink_column=1)
+    if workers:
+        out()
+        print_table(WORKER_COLUMNS, [_worker_row(worker) for worker in workers], shrink_column=0)
+    if problems := [problem for app in apps for problem in _problems(app)]:
+        out()
+        out(Paint.of(sys.stdout)("\n".join(problems), "yellow"))
+
+
+def _release_row(app: AppView, release: ReleaseView) -> list[Span]:
+    is_current = release.release == app.current
+    since = app.current_since if is_current else release.registered_at
+    running = f"{release.running_steps} of {release.max_steps}"
+    return [
+        (app.name, ""),
+        (f"{release.release}, current", "bold") if is_current else (release.release, ""),
+        (formatting.timestamp(since) if since else "-", "dim"),
+        (running, "") if release.max_steps else ("no worker", "yellow" if is_current else "dim"),
+        (str(release.live_runs), ""),
+        (str(release.parked_runs), "red" if release.parked_runs else "dim"),
+    ]
+
+
+def _worker_row(worker: WorkerView) -> list[Span]:
+    return [
+        (plain_text(f"{worker.hostname}:{worker.pid}"), ""),
+        (worker.app, ""),
+        (worker.release, ""),
+        (plain_text(worker.member), "dim"),
+        (formatting.timestamp(worker.since), "dim"),
+        (f"{worker.running}, leaving", "yellow") if worker.is_leaving else (str(worker.running), ""),
+    ]
+
+
+def _problems(app: AppView) -> Iterator[str]:
+    if steps := sum(release.steps_without_worker for release in app.releases):
+        yield f"{app.name} has {formatting.counted(steps, 'step')} without a worker: {start_worker_hint(app.name)}"
+    for release in app.releases:
+        if release.parked_runs:
+            runs = formatting.counted(release.parked_runs, "run")
+            yield f"release {release.release} of {app.name} has parked {runs}; see `graft inbox`"
