@@ -38,6 +38,7 @@ from graft.ids import HOOK_MARK
 from graft.member.embedded.engine import open_embedded
 from graft.member.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
 from graft.member.embedded.socket_calls import SocketCalls
+from graft.plan.apps import split_app_base
 from graft.platform.processes import signal_name
 from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
@@ -88,6 +89,8 @@ class _OwnerService(LocalService):
         self._checks = EnvironmentChecks(self, location, caller, notify)
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
+        if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
+            return await super().start_run(start, plan_hash)
         run_id = start.run_id or new_run_id(start.plan.name, self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
             return await super().start_run(evolve(start, run_id=run_id), plan_hash)
@@ -310,13 +313,15 @@ async def wait_for_remote_hooks(
 # Daemons
 
 
-async def with_detached(location: Location, notify: Notify, body: Body, *, for_schedules: bool = False) -> int:
+async def with_detached(
+    location: Location, notify: Notify, body: Body, *, for_schedules: bool = False, for_app: bool = False
+) -> int:
     """Call `body` with a service in another process, spawning a daemon if the data directory has no owner.
 
     As with `with_service`, `body` may be called again. If several commands race, one spawns the daemon and the others
     wait without a deadline, since start-up can take minutes on a busy machine.
 
-    With `for_schedules`, scheduled runs get this process's environment.
+    With `for_schedules`, scheduled runs get this process's environment. `for_app` is for the worker of an app.
     """
     if location.is_remote:
         return await _with_server(location, body)
@@ -328,7 +333,7 @@ async def with_detached(location: Location, notify: Notify, body: Body, *, for_s
     while True:
         try:
             async with _connect_to_owner(location, caller, notify, for_schedules=for_schedules) as client:
-                if child is not None and not for_schedules and await client.schedules():
+                if child is not None and not (for_schedules or for_app) and await client.schedules():
                     notify(BASIC_ENVIRONMENT)
                 return await body(client)
         except Unreachable:
@@ -341,14 +346,14 @@ async def with_detached(location: Location, notify: Notify, body: Body, *, for_s
                 raise GraftError(f"could not start a background process for {data}", hint=reason)
         if not has_owner(location.data):
             free_at = trio.current_time()
-            child = child or _spawn(data, for_schedules)
+            child = child or _spawn(data, "worker" if for_app else "schedule add" if for_schedules else "run")
         if not has_notified and trio.current_time() > started_at + OWNER_NOTICE_SECONDS:
             has_notified = True
             notify(f"waiting for the background process of {data}")
         await trio.sleep(RETRY_SECONDS)
 
 
-def _spawn(data: Path, for_schedules: bool) -> subprocess.Popen[bytes] | None:
+def _spawn(data: Path, command: str) -> subprocess.Popen[bytes] | None:
     """Spawn a daemon, or return None if another is starting. The daemon holds the lock until it is listening."""
     with _open_log(data) as lock, _open_log(data) as log:
         try:
@@ -356,7 +361,7 @@ def _spawn(data: Path, for_schedules: bool) -> subprocess.Popen[bytes] | None:
         except BlockingIOError:
             return None
         log.truncate(0)
-        arguments = [os.fspath(data.absolute()), str(lock.fileno()), "schedule add" if for_schedules else "run"]
+        arguments = [os.fspath(data.absolute()), str(lock.fileno()), command]
         child = subprocess.Popen(
             [sys.executable, "-P", "-m", "graft.app.daemon", *arguments],
             stdin=subprocess.DEVNULL,

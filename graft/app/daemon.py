@@ -54,7 +54,7 @@ def main() -> int:
     os.set_inheritable(lock, False)
     try:
         with Interrupts() as interrupts:
-            return run_in_loop(lambda: _serve(data, lock, for_schedules=command != "run"), interrupts)
+            return run_in_loop(lambda: _serve(data, lock, for_schedules=command == "schedule add"), interrupts)
     except KeyboardInterrupt:
         _log("interrupted")
         return exit_codes.INTERRUPTED

@@ -14,6 +14,7 @@ from graft.app.location import Location
 from graft.client import Client
 from graft.client.operations import submit
 from graft.plan import Plan
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, RunRetention
 from graft.worker.hosts.caller import CallerEnvironment
 
@@ -59,6 +60,8 @@ class SocketClient(Client):
             self._call.environment = self._environment
 
     async def start_run(self, start: Start) -> str:
+        if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
+            return await super().start_run(start)
         await self._checks.check_owner(self, start.plan, str(start.base))
         run_id = await super().start_run(start)
         self._checks.report_if_ignored(run_id)

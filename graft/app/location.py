@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from attrs import Factory, evolve, frozen
 
@@ -19,6 +20,23 @@ if TYPE_CHECKING:
 
 DEFAULT_DATA_DIRECTORY: Final = ".graft"
 RETRY_SECONDS: Final = 10.0  # outlasts an election, yet reports a mistyped address reasonably soon
+
+
+class LocationArguments(NamedTuple):
+    """The location that an app or a function of the library was given. The environment supplies what is None."""
+
+    data: str | os.PathLike[str] | None = None
+    server: str | Sequence[str] | None = None
+    namespace: str | None = None
+
+    @property
+    def has_address(self) -> bool:
+        return self.data is not None or self.server is not None
+
+    def with_defaults(self, defaults: LocationArguments) -> LocationArguments:
+        """Take the address, or the namespace, from `defaults` if it is missing here."""
+        address = self if self.has_address else defaults
+        return address._replace(namespace=defaults.namespace if self.namespace is None else self.namespace)
 
 
 @frozen

@@ -12,8 +12,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self, TypeVar
 
-from graft.app.current_namespace import current_namespace
-from graft.app.location import Location
+from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
 from graft.guest.presence import Presence
 from graft.guest.releases import default_release, source_digest
@@ -26,6 +25,7 @@ from graft_dsl.python.app_flows import AppFlowDecorator
 
 if TYPE_CHECKING:
     from graft.guest.attachment import ReleaseOffer
+    from graft.guest.targets import Targets
     from graft.guest.worker import AroundStep, Guest
     from graft.guest.worker_thread import Loop
     from graft_dsl.python.steps import FlowFunction
@@ -88,13 +88,12 @@ class App:
         self.name = name
         self.max_steps = max_steps
         self.drain_seconds = parse_drain(drain)
-        self._data = data
-        self._server = server
-        self._namespace = namespace
+        self.location_arguments = LocationArguments(data, server, namespace)
         self._release = release
         self._flows: dict[str, FlowFunction] = {}
         self._source_digests: set[bytes] = set()
         self._directory: Path | None = None
+        self._targets: Targets | None = None
         self._around_step: list[AroundStep] = []
         self._presence = Presence(self)
 
@@ -122,6 +121,7 @@ class App:
             )
         flow.app = self
         self._flows[name] = flow
+        self._targets = None
         self._source_digests.add(source_digest(flow.function))
         self._directory = self._directory or base_of(flow)
 
@@ -167,11 +167,6 @@ class App:
         return self._directory or Path.cwd()
 
     @property
-    def namespace(self) -> str:
-        """The namespace of the app's runs."""
-        return current_namespace() if self._namespace is None else self._namespace
-
-    @property
     def location(self) -> Location:
         """The data directory or cluster of the app's runs. It does not change while the app is entered."""
         return self._presence.location() or self.configured_location()
@@ -180,7 +175,14 @@ class App:
 
     def configured_location(self) -> Location:
         """Combine the constructor's arguments with the current environment. Raises UsageError."""
-        return resolve_location(self._data, self._server, self._namespace)
+        return resolve_location(*self.location_arguments)
+
+    def target_of(self, task: Callable[..., Any]) -> str:
+        """Return the name by which the app's workers find a function. Raises UsageError if it has none."""
+        from graft.guest.targets import Targets
+
+        self._targets = self._targets or Targets(self._flows)
+        return self._targets.target_of(task)
 
     def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
         """Describe this release to a worker that runs async tasks on `loop`."""
@@ -201,6 +203,7 @@ class App:
         """Compile the flows, and describe this release to a cluster. Raises InvalidFlow or UsageError."""
         from graft.api.deployments import Deploy
         from graft.guest.attachment import ReleaseOffer
+        from graft.guest.refusals import check_plan
         from graft.sdk.loading import compile_app_flow
 
         if not self._flows:
@@ -211,6 +214,8 @@ class App:
             Deploy(flow.plan, base, "", flow.schedules, flow.triggers, flow.retention)
             for flow in map(compile_app_flow, self._flows.values())
         )
+        for flow in flows:
+            check_plan(flow.plan)
         return ReleaseOffer(self.name, self.release, flows, self.max_steps)
 
     # Entering

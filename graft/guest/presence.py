@@ -12,12 +12,15 @@ import os
 import shutil
 import tempfile
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
+from graft.app.current_namespace import current_namespace
 from graft.app.location import Location
 from graft.errors import UsageError
 from graft.guest.worker_thread import Loop, WorkerThread, current_loop
+from graft.namespaces import validate_namespace
 from graft.sdk.apps import EnteredApp, entered_apps
 from graft.sdk.calls import post
 from graft.sdk.processes import engines
@@ -99,7 +102,7 @@ class Presence:
             if self._entry is not None:
                 hint = "enter `app.testing()` first, and only once at a time; the app can be entered inside it"
                 raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
-            namespace = self._app.namespace
+            namespace = validate_namespace(self._app.location_arguments.namespace or current_namespace())
             location = Location(tempfile.mkdtemp(prefix="graft-test-"), namespace=namespace, is_temporary=True)
             self._register(location)
         self._test_loop = _loop_for(waiter)
@@ -119,8 +122,7 @@ class Presence:
             await self._stop_worker(waiter, 0)
         finally:
             self._unregister()
-            engines.kill(location)
-            shutil.rmtree(location.data, ignore_errors=True)
+            _discard(location.data)
 
     def _register(self, location: Location) -> None:
         self._entry = EnteredApp(self._app.name, location, self._app.flows, self._is_on_loop)
@@ -172,6 +174,16 @@ class Presence:
         self._entry = None
         self._worker = None
         self._is_in_block = False
+
+
+def _discard(directory: str) -> None:
+    """Delete a test's directory. It is renamed first, so that no waiting call starts another engine in it."""
+    discarded = f"{directory}-discarded"
+    with suppress(OSError):
+        os.rename(directory, discarded)
+    engines.kill(directory)
+    for path in (discarded, directory):
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def _loop_for(waiter: Waiter) -> Loop:

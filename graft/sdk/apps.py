@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, frozen
 
-from graft.app.location import Location
+from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
+from graft.formatting import join_names
 from graft.namespaces import validate_namespace
-from graft.sdk.arguments import Data, Server, resolve_location
+from graft.plan.apps import split_app_base
+from graft.sdk.arguments import resolve_location
+from graft.sdk.messages import Program
 from graft_dsl.python.steps import FlowFunction
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunSummary
 
 
 @frozen(eq=False)
@@ -29,46 +35,54 @@ entered_apps: Final[list[EnteredApp]] = []
 os.register_at_fork(after_in_child=entered_apps.clear)
 
 
-def locate(flow: object, data: Data, server: Server, namespace: str | None) -> tuple[object, Location]:
-    """Return a flow and the location of its runs. The name of an entered app's flow is replaced with that flow."""
-    is_explicit = data is not None or server is not None
-    if isinstance(flow, str) and not is_explicit:
-        flow = _entered_flow(flow) or flow
+def locate(flow: object, given: LocationArguments) -> Location:
+    """Return the location of a flow's runs. For an app's flow, that of the app is the default."""
     if not isinstance(flow, FlowFunction) or flow.app is None:
-        return flow, resolve_location(data, server, namespace)
-    if is_explicit:
-        return flow, resolve_location(data, server, flow.app.namespace if namespace is None else namespace)
-    return flow, _in_namespace(flow.app.location, namespace)
+        return resolve_location(*given)
+    if given.has_address:
+        return resolve_location(*given.with_defaults(flow.app.location_arguments))
+    return _in_namespace(flow.app.location, given.namespace)
 
 
-def _entered_flow(name: str) -> FlowFunction | None:
-    apps = {app.name: app for app in entered_apps if name in app.flows}
-    if len(apps) > 1:
-        raise UsageError(f"the apps {' and '.join(apps)} both have a flow {name}", hint="pass the flow, not its name")
-    return next((app.flows[name] for app in apps.values()), None)
+def locate_app_file(program: Program, declared: LocationArguments, given: LocationArguments) -> Location:
+    """Like `locate`, for an app's flow that another process has compiled. `declared` is what its app was given."""
+    release = split_app_base(str(program.base))
+    for app in entered_apps:
+        if release is not None and app.name == release.app and not given.has_address:
+            return _in_namespace(app.location, given.namespace)
+    return resolve_location(*given.with_defaults(declared))
 
 
-def _in_namespace(location: Location, namespace: str | None) -> Location:
-    return location if namespace is None else evolve(location, namespace=validate_namespace(namespace))
-
-
-def search_locations(data: Data, server: Server, namespace: str | None) -> list[Location]:
-    """Return the locations in which to look for a run whose flow is unknown."""
-    apps = list(entered_apps)
-    if data is not None or server is not None or not apps:
-        return [resolve_location(data, server, namespace)]
-    locations = [_in_namespace(app.location, namespace) for app in apps]
+def search_locations(given: LocationArguments) -> list[Location]:
+    """Return the locations in which to look for a run whose flow is unknown. A test reaches only its own."""
+    if given.has_address or not entered_apps:
+        return [resolve_location(*given)]
+    locations = [_in_namespace(app.location, given.namespace) for app in entered_apps]
     if tested := [location for location in locations if location.is_temporary]:
-        return list(dict.fromkeys(tested))
-    default = resolve_location(None, None, namespace)
+        return tested
+    default = resolve_location(*given)
     if default.is_remote or os.path.isdir(default.data):
-        locations.append(default)
-    return list(dict.fromkeys(locations))
+        locations.insert(0, default)
+    return list({_address(location): location for location in locations}.values())
+
+
+def find_entered_flow(name: str) -> FlowFunction | None:
+    """Return the flow of an entered app that has this name. Raises UsageError if there are several."""
+    apps = [app for app in entered_apps if name in app.flows]
+    if len(apps) > 1:
+        names = join_names([app.name for app in apps])
+        raise UsageError(f"the apps {names} each have a flow {name}", hint="pass the flow instead of its name")
+    return apps[0].flows[name] if apps else None
+
+
+def flow_of_run(run: RunSummary, location: Location) -> FlowFunction | None:
+    """Return the flow of a run, if it belongs to an entered app."""
+    return next((app.flows.get(run.name) for app in apps_at(location) if app.name == run.app), None)
 
 
 def apps_at(location: Location) -> list[EnteredApp]:
     """Return the entered apps whose runs are in a location."""
-    return [app for app in entered_apps if app.location == location]
+    return [app for app in entered_apps if _address(app.location) == _address(location)]
 
 
 def check_may_block(location: Location) -> None:
@@ -79,3 +93,15 @@ def check_may_block(location: Location) -> None:
                 f"this call would block the event loop on which the app {app.name} runs its tasks",
                 hint="use `await graft.arun(…)`, or the handle that `astart` or `aget_run` returns",
             )
+
+
+def describe_location(location: Location) -> str:
+    return f"{','.join(location.servers) or location.data} (namespace {location.namespace})"
+
+
+def _address(location: Location) -> tuple[object, str]:
+    return frozenset(location.servers) or os.path.abspath(location.data), location.namespace
+
+
+def _in_namespace(location: Location, namespace: str | None) -> Location:
+    return location if namespace is None else evolve(location, namespace=validate_namespace(namespace))

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from graft.app.location import Location
-from graft.errors import GraftError
+from graft.errors import GraftError, UsageError
 from graft.sdk.processes import EngineProcess, engines
 from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
 
@@ -50,6 +50,8 @@ async def call(
     tried: list[EngineProcess] = []
     shutdowns = engines.shutdowns
     while True:
+        if location.is_temporary and not os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
+            raise UsageError("this run was deleted when `app.testing()` ended", hint="use its handle inside that block")
         mailbox = waiter.mailbox()
         engine, cancel = engines.submit(location, pickle.dumps((method, arguments)), mailbox.put)
         try:

@@ -11,6 +11,7 @@ import sys
 import tempfile
 from typing import Any
 
+from graft.app.flows.app_flows import AppFlow
 from graft.app.flows.loading import compile_flow
 from graft.errors import GraftError
 from graft.sdk.loading import LoadedFlow
@@ -35,8 +36,9 @@ def main() -> None:
                     journal.write(os.fsencode(os.path.abspath(arguments[0] or ".")) + b"\0")
 
         sys.addaudithook(record)
+        app_flows: list[AppFlow] = []
         try:
-            compiled = compile_flow(target)
+            compiled = compile_flow(target, on_app_flow=app_flows.append)
         except GraftError as error:
             output.write(encode((error, None)))
             return
@@ -45,7 +47,10 @@ def main() -> None:
         own = tuple(sys.modules[name].__path__[0] + os.sep for name in ("graft", "graft_dsl"))
         inputs = [file for file in files if is_project_code(file) and not file.startswith((*own, "/dev/", "/proc/"))]
         reads_clock = any(warning.code == "GR606" for warning in compiled.warnings)
-        output.write(encode((LoadedFlow.of(compiled), None if reads_clock or spawned else inputs)))
+        loaded = LoadedFlow.of(compiled)
+        if app_flows:
+            loaded = loaded.for_app(app_flows[0])
+        output.write(encode((loaded, None if reads_clock or spawned else inputs)))
 
 
 def _source_of(file: str) -> str:

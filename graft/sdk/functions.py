@@ -13,12 +13,14 @@ from graft.api.starts import Message, new_run_id
 from graft.api.validation import validate_run_id
 from graft.app.data_directory import LAST
 from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
-from graft.app.location import Location
+from graft.app.location import Location, LocationArguments
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
-from graft.sdk.arguments import Data, Server, check_caller, check_timeout, message_of, resolve_location
+from graft.sdk.apps import describe_location, find_entered_flow, flow_of_run, locate, locate_app_file, search_locations
+from graft.sdk.arguments import Data, Server, check_caller, check_timeout, message_of
 from graft.sdk.calls import call, post, transfer_directory
+from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
 from graft.sdk.messages import Program
@@ -27,6 +29,7 @@ from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 
 if TYPE_CHECKING:
+    from graft.api.runs import RunSummary
     from graft_dsl.python.signatures import AsyncFlow
 
 Params = Mapping[str, Any] | None
@@ -60,7 +63,8 @@ def run(
 ) -> Any:
     """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
 
-    Ctrl-C cancels the run, unless it has an `id` by which it can be resumed.
+    Ctrl-C cancels the run, unless it has an `id` by which it can be resumed. The flow of an `App` runs on that app's
+    workers, and its location defaults to the app's.
 
     Args:
         flow: A function decorated with `flow`, or a target of `graft run`: `"etl.toml"`, `"etl.py:load"` or the name
@@ -83,7 +87,7 @@ def run(
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    return complete(_run(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor))
+    return complete(_run(BLOCKING, flow, params, id, LocationArguments(data, server, namespace), executor))
 
 
 @overload
@@ -101,7 +105,7 @@ async def arun(
     namespace: str | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
-    return await _run(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
+    return await _run(EVENT_LOOP, flow, params, id, LocationArguments(data, server, namespace), executor)
 
 
 @overload
@@ -119,7 +123,7 @@ def start(
     namespace: str | None = None,
 ) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    return Run(complete(_start(BLOCKING, flow, params, id, resolve_location(data, server, namespace), executor)))
+    return Run(complete(_start(BLOCKING, flow, params, id, LocationArguments(data, server, namespace), executor)))
 
 
 @overload
@@ -137,7 +141,7 @@ async def astart(
     namespace: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio."""
-    return await _start(EVENT_LOOP, flow, params, id, resolve_location(data, server, namespace), executor)
+    return await _start(EVENT_LOOP, flow, params, id, LocationArguments(data, server, namespace), executor)
 
 
 def signal_with_start(
@@ -230,15 +234,16 @@ def get_run(
     """Return a handle of an existing run. Raises UnknownRun.
 
     `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
+    The runs of an app that this process has entered need neither `flow` nor a location.
     """
-    return Run(complete(_get_run(BLOCKING, id, flow, resolve_location(data, server, namespace))))
+    return Run(complete(_get_run(BLOCKING, id, flow, LocationArguments(data, server, namespace))))
 
 
 async def aget_run(
     id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
 ) -> AsyncRun:
     """Return a handle like `get_run`, under asyncio or Trio."""
-    return await _get_run(EVENT_LOOP, id, flow, resolve_location(data, server, namespace))
+    return await _get_run(EVENT_LOOP, id, flow, LocationArguments(data, server, namespace))
 
 
 def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
@@ -246,14 +251,16 @@ def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespa
 
     In a data directory, runs that are interrupted later are resumed too, until the program exits or calls `shutdown`.
     """
-    return [Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, resolve_location(data, server, namespace)))]
+    return [
+        Run(handle) for handle in complete(_resume_runs(BLOCKING, flow, LocationArguments(data, server, namespace)))
+    ]
 
 
 async def aresume_runs(
     flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None
 ) -> list[AsyncRun]:
     """Resume runs like `resume_runs`, under asyncio or Trio."""
-    return await _resume_runs(EVENT_LOOP, flow, resolve_location(data, server, namespace))
+    return await _resume_runs(EVENT_LOOP, flow, LocationArguments(data, server, namespace))
 
 
 def shutdown() -> None:
@@ -262,16 +269,26 @@ def shutdown() -> None:
 
 
 async def _load(
-    waiter: Waiter, flow: Flow, location: Location, run_id: str | None = None
-) -> tuple[Program, LoadedFlow | None]:
+    waiter: Waiter, flow: Flow, given: LocationArguments, run_id: str | None = None
+) -> tuple[Program, LoadedFlow | None, Location]:
     """Compile a flow, or look up a deployed one, which has no source from which to restore result types."""
+    location = locate(flow, given)
     if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
         from graft.app.flows.loading import is_deployed_name
 
         if is_deployed_name(flow):
-            return await call(waiter, location, "deployed", flow, run_id), None
+            return await call(waiter, location, "deployed", flow, run_id), None, location
     loaded = await waiter.compute(lambda: load_flow(flow))
-    return loaded.program, loaded
+    if loaded.location_arguments is not None:
+        location = locate_app_file(loaded.program, loaded.location_arguments, given)
+    return loaded.program, loaded, location
+
+
+def _resolve_name(flow: Flow, given: LocationArguments) -> Flow:
+    """Replace the name of an entered app's flow with that flow, unless the call has a location of its own."""
+    if not isinstance(flow, str) or given.has_address:
+        return flow
+    return find_entered_flow(flow) or flow
 
 
 async def _prepare(
@@ -279,7 +296,7 @@ async def _prepare(
     flow: Flow,
     params: Params,
     run_id: str | None,
-    location: Location,
+    given: LocationArguments,
     executor: str | None,
     message: Message | None = None,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
@@ -287,8 +304,14 @@ async def _prepare(
     check_caller()
     if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
-    program, loaded = await _load(waiter, flow, location, run_id)
-    plan = choose_executor(program.plan, os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor)
+    flow = _resolve_name(flow, given)
+    program, loaded, location = await _load(waiter, flow, given, run_id)
+    if not program.is_app:
+        warn_if_test_database_is_active()
+        executor = os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor
+    elif executor:
+        raise UsageError(f"the flow {program.plan.name} runs on the workers of its app, so it takes no `executor`")
+    plan = choose_executor(program.plan, executor)
     program = evolve(program, plan=plan) if plan.executor else program
     is_new = run_id is None
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
@@ -299,10 +322,13 @@ async def _prepare(
             sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
             if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
                 raise sent.error
-            arguments = program, sent.params, run_id, uploads, sent.json_forms, is_new, message
+            values = sent.params
+            if program.is_app:  # The service compares only these with an existing run, and adds the defaults.
+                values = {name: value for name, value in values.items() if name in (params or ())}
+            arguments = program, values, run_id, uploads, sent.json_forms, is_new, message
             await call(waiter, location, "start", *arguments)
 
-    return AsyncRun(run_id, location, loaded, waiter), submit
+    return AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app), submit
 
 
 async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
@@ -314,9 +340,9 @@ async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
 
 
 async def _start(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, given: LocationArguments, executor: str | None
 ) -> AsyncRun:
-    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
+    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor)
     await submit()
     return handle
 
@@ -333,8 +359,10 @@ async def _deliver(
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
-    location = resolve_location(data, server, namespace)
-    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor, message)
+    given = LocationArguments(data, server, namespace)
+    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor, message)
+    if message.is_request:
+        handle._check_may_wait()
     await submit()
     return handle
 
@@ -353,9 +381,11 @@ async def _request(
 
 
 async def _run(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, location: Location, executor: str | None
+    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, given: LocationArguments, executor: str | None
 ) -> Any:
-    handle, submit = await _prepare(waiter, flow, params, run_id, location, executor)
+    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor)
+    handle._check_may_wait()
+    location = handle._location
     try:
         await submit()
         return await handle._result(None, resume=not location.is_remote)
@@ -371,22 +401,44 @@ async def _run(
         raise
 
 
-async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, location: Location) -> AsyncRun:
+async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, given: LocationArguments) -> AsyncRun:
     check_caller()
-    program, loaded = (None, None) if flow is None else await _load(waiter, flow, location)
-    summary = await call(waiter, location, "summary", str(run_id))
-    if program is not None and summary.name != program.plan.name:
-        raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
-    return AsyncRun(summary.run_id, location, loaded, waiter)
+    if flow is None:
+        summary, location = await _find_run(waiter, str(run_id), search_locations(given))
+        entered = flow_of_run(summary, location)
+        loaded = None if entered is None else await waiter.compute(lambda: load_flow(entered))
+    else:
+        program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
+        summary = await call(waiter, location, "summary", str(run_id))
+        if summary.name != program.plan.name:
+            raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
+    return AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))
 
 
-async def _resume_runs(waiter: Waiter, flow: Flow, location: Location) -> list[AsyncRun]:
+async def _find_run(waiter: Waiter, run_id: str, locations: list[Location]) -> tuple[RunSummary, Location]:
+    """Return a run and the only one of `locations` that has it. Raises UnknownRun or UsageError."""
+    found = []
+    errors = []
+    for location in locations:
+        try:
+            found.append((await call(waiter, location, "summary", run_id), location))
+        except UnknownRun as error:
+            errors.append(error)
+    if not found:
+        raise errors[-1]
+    if len(found) > 1:
+        places = " and in ".join(describe_location(location) for _, location in found)
+        raise UsageError(f"there is a run {run_id} in {places}", hint="pass its `flow`, or `data` or `server`")
+    return found[0]
+
+
+async def _resume_runs(waiter: Waiter, flow: Flow, given: LocationArguments) -> list[AsyncRun]:
     check_caller()
-    program, loaded = await _load(waiter, flow, location)
+    program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
     run_ids = await call(waiter, location, "recover", program)
     if not location.is_remote:
         engines.add_resumed_flow(location, program.plan.name)
-    return [AsyncRun(run_id, location, loaded, waiter) for run_id in run_ids]
+    return [AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app) for run_id in run_ids]
 
 
 keep_released_names(__name__)

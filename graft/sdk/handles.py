@@ -18,11 +18,12 @@ from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
 from graft.safe_text import plain_text
+from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
 from graft.sdk.calls import call, notify, transfer_directory
 from graft.sdk.messages import Outputs
 from graft.sdk.results import ResultType, import_result_module
-from graft.sdk.waiters import Waiter, complete
+from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.values import Decoder
 from graft.values.json_data import to_json
 
@@ -46,8 +47,11 @@ class AsyncRun(Generic[R]):
     Cancelling a method does not cancel the run.
     """
 
-    def __init__(self, id: str, location: Location, flow: LoadedFlow | None, waiter: Waiter) -> None:
+    def __init__(
+        self, id: str, location: Location, flow: LoadedFlow | None, waiter: Waiter, *, is_app: bool = False
+    ) -> None:
         self.id = id
+        self._is_app = is_app
         self._location, self._flow, self._waiter = location, flow, waiter
         self._printed: Counter[str] = Counter()  # log lines, by step
         self._since = datetime.now(UTC).isoformat(timespec="milliseconds")  # earlier ones are not shown
@@ -57,6 +61,11 @@ class AsyncRun(Generic[R]):
 
     async def _call(self, method: str, *arguments: Any) -> Any:
         return await call(self._waiter, self._location, method, *arguments, on_item=self._print)
+
+    def _check_may_wait(self) -> None:
+        """Raise UsageError if waiting for this run would block the event loop that has to run its tasks."""
+        if self._is_app and self._waiter is BLOCKING:
+            check_may_block(self._location)
 
     def _print(self, line: LogLine) -> None:
         self._printed[line.path] += 1
@@ -68,8 +77,12 @@ class AsyncRun(Generic[R]):
         return cast("R", await self._result(timeout, resume=True))
 
     async def _result(self, seconds: float | None, *, resume: bool) -> Any:
+        if seconds != 0:
+            self._check_may_wait()
+        # The log records of an entered app's tasks have already reached this process's handlers.
+        printed = None if self._is_app and apps_at(self._location) else self._printed
         with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
-            outputs = await self._call("result", self.id, seconds, self._printed, downloads, resume)
+            outputs = await self._call("result", self.id, seconds, printed, downloads, resume)
             return await self._waiter.compute(lambda: self._decode(outputs))
 
     def _decode(self, outputs: Outputs) -> Any:
@@ -88,6 +101,8 @@ class AsyncRun(Generic[R]):
 
     def events(self, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Iterate over the history with `async for`. See `Run.events`."""
+        if follow:
+            self._check_may_wait()
         return _Events(lambda after: self._call("events", self.id, after, follow))
 
     async def cancel(self, reason: str = "") -> None:
@@ -111,12 +126,15 @@ class AsyncRun(Generic[R]):
         with suppress(UnknownRun):  # the steps of an async flow exist only once it has reached them
             await self._call("submit", answer)
             return
+        self._check_may_wait()
         await self._call("wait_for_step", self.id, answer.path)
         await self._call("submit", answer)
 
     async def _approval(self, step: object) -> str:
         if step is not None and not isinstance(step, str):
             raise TypeError("`step` must be the name of a step; pass the fields of a form as `data`")
+        if not step:
+            self._check_may_wait()
         return step or str(await self._call("pending_approval", self.id))
 
     async def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
@@ -127,7 +145,9 @@ class AsyncRun(Generic[R]):
 
     async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:  # noqa: ASYNC109
         """Return the published state. See `Run.state`."""
-        after = None if after is None else check_after(after)
+        if after is not None:
+            after = check_after(after)
+            self._check_may_wait()
         return to_state(await self._call("state", self.id, after, check_timeout(timeout)))
 
     async def request(
@@ -140,11 +160,14 @@ class AsyncRun(Generic[R]):
     ) -> Any:
         """Send a request, and return its reply. See `Run.request`."""
         message = message_of(name, data, id, is_request=True)
+        self._check_may_wait()
         request = operations.Request(self.id, message.name, message.data, message.id)
         return (await self._call("request", request, check_timeout(timeout))).result()
 
     def stream(self, *, after: int = 0, follow: bool = True) -> AsyncIterator[StreamItem]:
         """Iterate over the stream with `async for`. See `Run.stream`."""
+        if follow:
+            self._check_may_wait()
         return _Stream(lambda offset: self._call("stream", self.id, offset, follow), check_after(after), follow)
 
 

@@ -12,7 +12,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.app.flows.validated_params import param_types
 from graft.errors import GraftError, UsageError
@@ -24,6 +24,8 @@ from graft.sdk.results import ResultType
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:
+    from graft.app.flows.app_flows import AppFlow
+    from graft.app.location import LocationArguments
     from graft_dsl import Compiled
 
 Flow = FlowFunction | FlowFile | str | os.PathLike[str]
@@ -35,6 +37,7 @@ class LoadedFlow:
     program: Program
     result_type: ResultType
     warnings: str
+    location_arguments: LocationArguments | None = None  # those of its app, if it was named as a file or a module
 
     @classmethod
     def of(cls, compiled: Compiled, function: FlowFunction | None = None) -> LoadedFlow:
@@ -52,6 +55,11 @@ class LoadedFlow:
             compiled.plan, base, path, compiled.retention, is_object, param_types=types, schedules=schedules
         )
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
+
+    def for_app(self, flow: AppFlow) -> LoadedFlow:
+        """Return this flow file as it is submitted to the workers of its app."""
+        program = evolve(self.program, plan=flow.plan, base=flow.base, schedules=())
+        return evolve(self, program=program, location_arguments=flow.location_arguments)
 
 
 def load_flow(flow: object) -> LoadedFlow:

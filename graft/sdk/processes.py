@@ -191,6 +191,10 @@ class EngineProcess:
                 return
         self._process.wait()
 
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
     def release(self) -> None:
         """Close this process's descriptors without affecting the child."""
         self.last_output()
@@ -250,6 +254,14 @@ class EnginePool:
             while self._engines:
                 self._exiting.append(engine := self._engines.popitem()[1])
                 engine.stop()
+            self._reap()
+
+    def kill(self, directory: str) -> None:
+        """Kill the engines of a data directory that has been discarded."""
+        with self._lock:
+            for key in [key for key in self._engines if key[0].data == directory]:
+                self._exiting.append(engine := self._engines.pop(key))
+                engine.kill()
             self._reap()
 
     def release(self) -> None:

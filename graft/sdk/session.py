@@ -207,6 +207,10 @@ class Session:
                     raise
             self._track(run_id)
 
+    async def ping(self, reply: Reply) -> None:
+        """Return once the location has a service, which this process provides if no other does."""
+        await self._service.capacities()
+
     async def deployed(self, reply: Reply, name: str, run_id: str | None) -> Program:
         """Return the current version of a deployed flow, or the one that `run_id` already has."""
         return await self._lookups.get(("deployed", name, run_id), partial(self._find_deployed, name, run_id))
@@ -238,6 +242,11 @@ class Session:
                     program, params = evolve(program, plan=without_validators(program.plan)), params | forms
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
+                if program.is_app:
+                    # The service compares it with an existing run, and it needs no process to stay or to resume it.
+                    start = Start(program.plan, params, program.base, run_id, retention=program.retention)
+                    await self._service.start_run(evolve(start, message=message))
+                    return None
                 if program.schedules:
                     await self._warn_about_schedules(reply, program)
                 existing = None
@@ -363,6 +372,10 @@ class Session:
         """Retry a run. Tasks that were sent by value are part of the plan, so their new code takes an upgrade."""
         view = await self._service.get(run_id, brief=True)
         path = step and find_step(view, step)
+        if view.app:  # The engine moves it to the current release.
+            return await self.submit(reply, Retry(run_id, path, force=force))
+        if program is not None and program.is_app:  # The run is from before its flow joined the app.
+            program = None
         has_async = any(map(is_async, view.plan.blocks))
         if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
             await self._retry_async(reply, view, path, program, force)
@@ -402,7 +415,7 @@ class Session:
     async def recover(self, reply: Reply, program: Program) -> list[str]:
         """Resume the interrupted runs of a flow, now and later. Return the ids of its unfinished ones, oldest first."""
         name = program.plan.name
-        if program.schedules or program.is_deployed:
+        if program.schedules or (program.is_deployed and not program.is_app):
             await self._warn_about_schedules(reply, program)
         run_ids = [run.run_id async for run in self._service.find(RunQuery(name=name, live=True))][::-1]
         for run_id in run_ids:
@@ -528,23 +541,27 @@ class Session:
         reply: Reply,
         run_id: str,
         seconds: float | None,
-        printed: Counter[str],
+        printed: Counter[str] | None,
         downloads: Path | None,
         resume: bool,
     ) -> Outputs:
-        """Stream a run's log until it finishes, and return its outputs. `printed` counts the lines to skip by step."""
+        """Stream a run's log until it finishes, and return its outputs.
+
+        `printed` counts the lines to skip by step. If it is None, the log is not sent.
+        """
         if resume and seconds is not None:
             await self._resume(run_id)
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
             if resume and seconds is None:
                 nursery.start_soon(self._resume_in_order, run_id)
-            nursery.start_soon(self._follow_log, reply, run_id, printed)
+            if printed is not None:
+                nursery.start_soon(self._follow_log, reply, run_id, printed)
             await self._wait_until_finished(reply, run_id)
             nursery.cancel_scope.cancel()
         async with self._fetches:
             view = await self._service.get(run_id, brief=True)
-            if not view.is_log_empty:
+            if printed is not None and not view.is_log_empty:
                 await self._send_log(reply, run_id, printed, False)
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime

@@ -347,8 +347,9 @@ class _Writer:
                     str(key): self.value(TemplateText(), item, ("outputs", key)) for key, item in outputs.items()
                 }
         shape = None if any(problem.severity == "error" for problem in self.problems) else result_shape(result)
+        app = "" if function.app is None else function.app.name
         return WrittenDocument(
-            table, self.places, tuple(self.problems), self.signatures, shape, self.declared["params"]
+            table, self.places, tuple(self.problems), self.signatures, shape, self.declared["params"], app
         )
 
     @contextmanager

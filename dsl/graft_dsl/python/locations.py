@@ -66,6 +66,7 @@ class WrittenDocument:
     signatures: dict[str, Signature] = field(factory=dict)  # for commands that do not import the tasks
     result_shape: Any = None  # the containers that the flow function returns
     param_types: PythonType = ANY  # the plan has only the types of their JSON forms
+    app: str = ""  # the name of the app that the flow belongs to
 
 
 @define(eq=False)

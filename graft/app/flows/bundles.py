@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from graft.app.data_directory import is_served
+from graft.app.flows.app_flows import refuse_app_flow
 from graft.plan.calls import is_async
 from graft.plan.placement import external_executors
 from graft.plan.quantities import render_size
@@ -39,6 +40,7 @@ async def prepare_base(
     """
     from graft.api.bundles import absolute_base, reads_files
 
+    refuse_app_flow(compiled)
     check_project_executors(compiled, location)
     file = compiled.path
     has_async = any(map(is_async, compiled.plan.blocks))

@@ -34,7 +34,6 @@ from graft.usercode.by_value.origins import (
 from graft.usercode.source_tracking import is_project_code
 from graft_dsl import Compiled, compile_documents, render_graph
 from graft_dsl.python.builder import build_object
-from graft_dsl.python.references import Misuse
 
 
 def warn_of_reassigned_globals(tasks: Iterable[Any]) -> None:
@@ -113,7 +112,7 @@ def compile_object(flow: FlowFunction) -> Compiled:
         UsageError: A task cannot be pickled or stored.
     """
     if flow.app is not None:
-        return compile_in_process(flow, flow.app.directory, _app_target)
+        return compile_in_process(flow, flow.app.directory, flow.app.target_of)
     base, tasks = base_of(flow), []
 
     def target(task: Any) -> str:
@@ -127,15 +126,6 @@ def compile_object(flow: FlowFunction) -> Compiled:
     compiled = compile_in_process(flow, base, target)
     warn_of_reassigned_globals(tasks)
     return compiled
-
-
-def _app_target(task: Any) -> str:
-    """Return the name by which an app's worker finds a function among its modules. Raises Misuse if it has none."""
-    function = _function(task)
-    if "<" in function.__qualname__:
-        hint = "the workers of an app find functions by name, so define it with `def` at the top level of a module"
-        raise Misuse(f"`{function.__name__}` is a lambda, or is defined inside a function", hint, code="GR604")
-    return f"{function.__module__}:{function.__qualname__}"
 
 
 def base_of(flow: FlowFunction) -> Path:

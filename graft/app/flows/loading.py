@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve
 
 from graft.app.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
+from graft.app.flows.app_flows import AppFlow, app_of, describe_app_flow
 from graft.app.flows.flow_environments import check_subflow_headers, flow_environment
 from graft.app.flows.python_flows import build, flow_builder, lazy_inspector, python_target
 from graft.errors import UsageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from graft.plan import Plan
     from graft.plan.signature import Signature
@@ -69,6 +70,7 @@ def compile_flow(
     splice: SimOverride | None = None,
     allow_outside: bool = False,
     imported: list[Path] | None = None,
+    on_app_flow: Callable[[AppFlow], None] | None = None,
 ) -> Compiled:
     """Compile the flow that `target` names.
 
@@ -78,6 +80,7 @@ def compile_flow(
         splice: A replacement for the flow's `[sim]` table.
         allow_outside: Allow including files from outside the project.
         imported: A list to which to add the files of the project's modules that compiling imported.
+        on_app_flow: Receives the form in which to submit the flow, if it belongs to an app.
 
     Raises:
         UsageError: The file is missing or unreadable.
@@ -109,6 +112,8 @@ def compile_flow(
             raise read_error(path, error) from error
         if imported is not None and _has_python(compiled.plan):
             imported += _imported_files(apart())
+        if on_app_flow is not None and python_flow is not None and app_of(compiled):
+            on_app_flow(describe_app_flow(python_flow, compiled.plan.name, apart()))
     if resolve_python:
         check_subflow_headers(_subflow_files(compiled.declared), file, environment())
     return compiled

@@ -55,6 +55,7 @@ from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Announced, PlansReleased
+from graft.plan.apps import split_app_base
 from graft.raft.driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
 
@@ -231,7 +232,8 @@ class Orchestrator:
     def start_standalone(self, stopped_at: int | None) -> list[Order]:
         """Become the permanent leader of a single-member cluster.
 
-        Unfinished runs other than hooks are paused as of `stopped_at` (Unix ms), when the previous process stopped.
+        Unfinished runs are paused as of `stopped_at` (Unix ms), when the previous process stopped. Hooks are not, and
+        neither are the runs of apps, which never depended on that process.
         """
         self.start_term()
         self.decisions.is_standalone = self.attempts.is_serving = True
@@ -239,9 +241,8 @@ class Orchestrator:
         orders = self.time.check_clock()
         state, stamp = self.engine.state, self.time.stamp()
         since = max(stopped_at or 0, state.meta.clock)
-        commands: list[Command] = [
-            PauseRun(r.no, INTERRUPTED, since, **stamp) for r in state.live_runs() if not (r.paused or r.caller)
-        ]
+        left = [run for run in state.live_runs() if not (run.paused or run.caller or split_app_base(run.base))]
+        commands: list[Command] = [PauseRun(run.no, INTERRUPTED, since, **stamp) for run in left]
         # The state may come from a cluster's backup.
         commands += [ForgetMember(other, **stamp) for other in sorted(state.members.keys() - {self.member})]
         return [*orders, *map(SubmitCommand, commands)]

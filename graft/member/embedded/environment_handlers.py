@@ -14,6 +14,7 @@ from graft.dispatch.run_environments import RunEnvironments
 from graft.errors import UsageError
 from graft.namespaces import stored_name
 from graft.plan import decode
+from graft.plan.apps import split_app_base
 from graft.platform.processes import initial_variables
 from graft.platform.system import user_name
 from graft.transport.calls import Caller
@@ -60,6 +61,8 @@ class _Wrappers:
         return replace(own, variables=variables, pid=pid) if variables else None
 
     async def start(self, method: str, request: pb.StartRequest | pb.TriggerScheduleRequest, caller: Caller) -> Any:
+        if isinstance(request, pb.StartRequest) and split_app_base(request.base) is not None:
+            return await self._handlers[method](request, caller)
         environment = self._environment(request.environment, caller)
         if environment is None or not request.run_id:
             return await self._handlers[method](request, caller)
@@ -67,7 +70,8 @@ class _Wrappers:
             return await self._handlers[method](request, caller)
 
     async def start_many(self, request: pb.StartRequest, caller: Caller) -> Any:
-        if (environment := self._environment(request.environment, caller)) is not None:
+        environment = None if split_app_base(request.base) else self._environment(request.environment, caller)
+        if environment is not None:
             with suppress(UsageError):  # the handler reports it without ending the stream
                 self._environments.bind_new_nowait(stored_name(caller.namespace, request.run_id), environment)
         return await self._handlers["StartMany"](request, caller)

@@ -24,6 +24,7 @@ from graft.app.analysis.deployment_changes import (
     version_changes,
 )
 from graft.app.data_directory import is_served
+from graft.app.flows.app_flows import refuse_app_flow
 from graft.app.flows.bundles import check_project_executors, describe_skipped
 from graft.app.flows.deployments import deploy_warnings, with_missing_modules
 from graft.app.flows.executors import choose_executor
@@ -118,6 +119,7 @@ def _package(
 
     imported: list[Path] = []
     compiled = compile_flow(flow, allow_outside=allow_outside, imported=imported)
+    refuse_app_flow(compiled)
     compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
     check_project_executors(compiled, location)
     request, contents = package_flow(compiled, bundle=not no_bundle)
