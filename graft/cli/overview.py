@@ -37,6 +37,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "choose-keys": "Choose the idempotency keys of restored async runs.",
         "deploy": "Deploy a flow, so that it can be started by name.",
         "flows": "List, roll back or remove deployed flows.",
+        "worker": "Run the flows and tasks of an app.",
     },
     "Inspect runs": {
         "top": "Monitor activity in the terminal.",

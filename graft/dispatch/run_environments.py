@@ -11,6 +11,7 @@ bound by the command of this process    this process's worker
 bound by another command                a worker host with that command's environment
 orphaned                                nothing: the run is interrupted
 scheduled, triggered or remote          the server's environment
+of an app                               a worker of that app: it is never bound or orphaned
 ======================================  ==========================================================
 """
 
@@ -36,6 +37,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.errors import GraftError, StorageError
 from graft.plan.actions import PythonAction
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import scheduled_run_id
 from graft.service.anomalies import unassessed_runs
 from graft.statuses import FINAL, INTERRUPTED
@@ -77,7 +79,7 @@ class RunEnvironments(Stage, MemberObserver):
         """Find the runs whose environment was lost with the previous owner."""
         for run in list(self._host.engine.state.live_runs()):
             root = root_run_id(run.id)
-            if self._has_server_environment(root):
+            if split_app_base(run.base) or self._has_server_environment(root):
                 continue
             self._orphans.add(root)
             if run.caller and self.own is not None:
@@ -87,13 +89,17 @@ class RunEnvironments(Stage, MemberObserver):
                 self._interrupt(run)
 
         for run_id in self._unassessed():
-            if not self._has_server_environment(run_id):
+            if not (self._belongs_to_app(run_id) or self._has_server_environment(run_id)):
                 self._orphans.add(run_id)
                 self._adopt_if_unchanged(run_id, [] if self.own is None else [self.own])
 
     def _unassessed(self) -> set[str]:
         """Return the finished runs that still need their environment, for an `anomaly` hook."""
         return {run.id for run in self._host.view.heads_of(unassessed_runs(self._host)) if run.status in FINAL}
+
+    def _belongs_to_app(self, run_id: str) -> bool:
+        run = self._host.view.run_by_id(run_id)
+        return run is not None and split_app_base(run.base) is not None
 
     def _has_server_environment(self, run_id: str) -> bool:
         if self._fingerprints.read(run_id) is not None:
@@ -111,7 +117,7 @@ class RunEnvironments(Stage, MemberObserver):
                 return
 
     def _interrupt(self, run: Run) -> None:
-        if not run.paused:
+        if not (run.paused or split_app_base(run.base)):
             self._host.submitter.submit(PauseRun(run.no, INTERRUPTED, 0, **self._host.stamp()))
 
     # Binding
@@ -158,6 +164,8 @@ class RunEnvironments(Stage, MemberObserver):
             raise
         finally:
             self._requests.pop(root).set()
+        if self._belongs_to_app(root):  # The request named a schedule, so this was not known before.
+            self._store(root, None, None)
         if was_orphan:
             self._resume_hooks(root)
 
@@ -171,7 +179,7 @@ class RunEnvironments(Stage, MemberObserver):
         run, root = self._host.view.run_by_id(run_id), root_run_id(run_id)
         if run is None or operation == "start":
             return run is None and operation == "start"
-        if operation == "pause" or (is_remote and operation not in CONTINUING):
+        if split_app_base(run.base) or operation == "pause" or (is_remote and operation not in CONTINUING):
             return False
         if self.runs_schedules and self._has_server_environment(root):
             return False
@@ -253,6 +261,8 @@ class RunEnvironments(Stage, MemberObserver):
 
     def prepare(self, attempt: Attempt) -> Wait | None:
         assignment = attempt.assignment
+        if assignment.app is not None:
+            return None
         root = root_run_id(assignment.run_id)
         if root in self._orphans and assignment.trial_base is not None:
             return None  # A replay check does not continue the run, so this process's environment will do.

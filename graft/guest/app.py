@@ -6,11 +6,11 @@ This module holds the declarations. `presence` has the state of an app that is e
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
@@ -18,7 +18,7 @@ from graft.guest.presence import Presence
 from graft.guest.releases import default_release, source_digest
 from graft.plan.apps import app_base, check_app_name, check_release
 from graft.plan.types import parse_duration
-from graft.sdk.arguments import Data, Server, resolve_location
+from graft.sdk.arguments import Data, Server
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
@@ -95,7 +95,7 @@ class App:
         self._directory: Path | None = None
         self._targets: Targets | None = None
         self._around_step: list[AroundStep] = []
-        self._presence = Presence(self)
+        self.presence = Presence(self)
 
     def __repr__(self) -> str:
         return f"<graft.App {self.name}>"
@@ -145,7 +145,7 @@ class App:
         return wrapper
 
     def _check_not_entered(self, subject: str) -> None:
-        if self._presence.is_entered:
+        if self.presence.is_entered:
             raise UsageError(
                 f"{subject} is declared after the app {self.name} was entered",
                 hint="import every module that declares part of the app before entering it",
@@ -169,13 +169,9 @@ class App:
     @property
     def location(self) -> Location:
         """The data directory or cluster of the app's runs. It does not change while the app is entered."""
-        return self._presence.location() or self.configured_location()
+        return self.presence.location()
 
     # The interface to the worker and to commands
-
-    def configured_location(self) -> Location:
-        """Combine the constructor's arguments with the current environment. Raises UsageError."""
-        return resolve_location(*self.location_arguments)
 
     def target_of(self, task: Callable[..., Any]) -> str:
         """Return the name by which the app's workers find a function. Raises UsageError if it has none."""
@@ -221,18 +217,18 @@ class App:
     # Entering
 
     def __enter__(self) -> Self:
-        complete(self._presence.enter(BLOCKING))
+        complete(self.presence.enter(BLOCKING))
         return self
 
     def __exit__(self, *exception: object) -> None:
-        complete(self._presence.leave(BLOCKING))
+        complete(self.presence.leave(BLOCKING))
 
     async def __aenter__(self) -> Self:
-        await self._presence.enter(EVENT_LOOP)
+        await self.presence.enter(EVENT_LOOP)
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._presence.leave(EVENT_LOOP)
+        await self.presence.leave(EVENT_LOOP)
 
     def testing(self) -> AppTest:
         """Return a context manager, for `with` or `async with`, that enters the app on a private, temporary engine.
@@ -245,29 +241,28 @@ class App:
             with app.testing(), mock.patch("shop.payments.client"):
                 assert graft.run(order, {"cart": cart}) == "paid"
         """
-        return AppTest(self, self._presence)
+        return AppTest(self)
 
 
 class AppTest:
     """The context manager that `App.testing` returns."""
 
-    def __init__(self, app: App, presence: Presence) -> None:
+    def __init__(self, app: App) -> None:
         self._app = app
-        self._presence = presence
 
     def __enter__(self) -> App:
-        complete(self._presence.start_test(BLOCKING))
+        complete(self._app.presence.start_test(BLOCKING))
         return self._app
 
     def __exit__(self, *exception: object) -> None:
-        complete(self._presence.end_test(BLOCKING))
+        complete(self._app.presence.end_test(BLOCKING))
 
     async def __aenter__(self) -> App:
-        await self._presence.start_test(EVENT_LOOP)
+        await self._app.presence.start_test(EVENT_LOOP)
         return self._app
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._presence.end_test(EVENT_LOOP)
+        await self._app.presence.end_test(EVENT_LOOP)
 
 
 def parse_drain(drain: object) -> float:

@@ -16,12 +16,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
+from attrs import evolve
+
 from graft.app.current_namespace import current_namespace
 from graft.app.location import Location
 from graft.errors import UsageError
 from graft.guest.worker_thread import Loop, WorkerThread, current_loop
 from graft.namespaces import validate_namespace
 from graft.sdk.apps import EnteredApp, entered_apps
+from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import post
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
@@ -34,6 +37,7 @@ class Presence:
     """The state of one app in this process."""
 
     def __init__(self, app: App) -> None:
+        self.location_override: Location | None = None  # from the command line
         self._app = app
         self._lock = threading.Lock()
         self._entry: EnteredApp | None = None  # set while the app is entered or under test
@@ -47,16 +51,21 @@ class Presence:
     def is_entered(self) -> bool:
         return self._entry is not None
 
-    def location(self) -> Location | None:
-        """Return the location in which the app was entered, if it is. Raises UsageError after a fork."""
+    def location(self) -> Location:
+        """Return the location in which the app was entered, or would be. Raises UsageError after a fork."""
         if self._was_entered_by_parent:
             raise UsageError(
                 f"the app {self._app.name} was entered before this process was forked, and its worker stayed behind",
                 hint="enter the app after forking, for example in Gunicorn's `post_worker_init` hook",
             )
-        return None if self._entry is None else self._entry.location
+        entry = self._entry
+        return self._configured_location() if entry is None else entry.location
 
-    async def enter(self, waiter: Waiter, location: Location | None = None) -> None:
+    def _configured_location(self) -> Location:
+        location = self.location_override or resolve_location(*self._app.location_arguments)
+        return location if location.is_remote else evolve(location, data=os.path.abspath(location.data))
+
+    async def enter(self, waiter: Waiter) -> None:
         """Start a worker, and wait until its release is registered."""
         with self._lock:
             if self._is_in_block:
@@ -64,7 +73,7 @@ class Presence:
                 raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
             is_tested = self._entry is not None
             if not is_tested:
-                self._register(location or self._app.configured_location())
+                self._register(self._configured_location())
             self._is_in_block = True
         try:
             if not is_tested:

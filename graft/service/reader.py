@@ -264,7 +264,7 @@ class StateReader(ABC):
 
 def _mark(stopped_at: int | None, run: R) -> R:
     """Mark an unfinished run as interrupted if the engine has stopped, which a killed process cannot record."""
-    if stopped_at is None or run.status in FINAL:
+    if stopped_at is None or run.status in FINAL or run.app:  # An app's run continues when a worker connects.
         return run
     if run.paused:
         return evolve(run, is_left=True)

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compiled", "flags", "problem", "interrupts"))
 DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
+APP_FLOW = "graft.cli.app_flow"  # an `AppFlow`, if FLOW is the file or module of an app's flow
 NO_FLAGS = Flags((), ())
 LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
@@ -66,6 +67,8 @@ class RunCommand(click.Command):
             return
         allow_outside = ALLOW_OUTSIDE in _options_in(args, self.params)
         compile_target = partial(compile_flow, target, resolve_python=resolve_python, allow_outside=allow_outside)
+        if resolve_python:
+            compile_target = partial(compile_target, on_app_flow=lambda flow: ctx.meta.update({APP_FLOW: flow}))
         if is_deployed_name(target):
             compile_target = partial(_load_deployed, ctx, args, target)
         compiled = _compile_with_env_files(ctx, args, compile_target)

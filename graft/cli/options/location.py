@@ -7,10 +7,11 @@ from functools import wraps
 from typing import Any, TypeVar
 
 import click
+from attrs import evolve
 from click.core import ParameterSource
 
 from graft.app.current_namespace import NAMESPACE_VARIABLE
-from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.app.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
 from graft.cli.options.env_file import env_file_option
 from graft.errors import Unreachable, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
@@ -96,6 +97,19 @@ def parse_location(ctx: click.Context, options: dict[str, Any]) -> Location:
         raise UsageError("--server is empty", hint="use --server HOST:PORT")
     inherited = {name for name in NAMES if ctx.get_parameter_source(name) is ParameterSource.ENVIRONMENT}
     return Location(servers=servers, inherited=frozenset(inherited), **values)
+
+
+def with_app_location(ctx: click.Context, location: Location, app: LocationArguments) -> Location:
+    """Apply the location that an app declares, which ranks between the command line and the environment."""
+    if app.namespace is not None and not _is_explicit(ctx, "namespace"):
+        location = evolve(location, namespace=validate_namespace(app.namespace))
+    if not app.has_address or _is_explicit(ctx, "data") or _is_explicit(ctx, "server"):
+        return location
+    from graft.sdk.arguments import resolve_location
+
+    declared = resolve_location(*app)
+    inherited = location.inherited - {"data", "server"}
+    return evolve(location, data=declared.data, servers=declared.servers, inherited=inherited)
 
 
 def _is_explicit(ctx: click.Context, name: str) -> bool:

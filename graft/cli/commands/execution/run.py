@@ -24,14 +24,15 @@ from graft.app.location import Location
 from graft.app.runs import find_finished_run
 from graft.app.working_directory import directory_warnings
 from graft.cli.options.common import SingleUseOption, outside_option
-from graft.cli.options.flow_command import COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
-from graft.cli.options.location import location_options
+from graft.cli.options.flow_command import APP_FLOW, COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
+from graft.cli.options.location import location_options, with_app_location
 from graft.cli.options.params import Flags, flag_name, pop_flow_params, read_params_files, shadowed_params
 from graft.cli.options.runs import StepName, bundle_option
 from graft.cli.options.verbosity import verbosity_options
 from graft.cli.render import styles
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import InvalidParams, UnknownRun, UsageError
+from graft.plan.apps import split_app_base
 from graft.plan.placement import anchor_names
 from graft.plan.validators import has_validators
 from graft.platform.wall_clock import now_ms
@@ -103,6 +104,8 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     Ctrl-C cancels gracefully (exit code 4), and a second Ctrl-C exits immediately (exit code 130). Use `graft resume`
     to continue a run that was stopped or killed.
 
+    The flow of a `graft.App` is submitted to the workers of that app. If it has none, the run waits for one.
+
     If another process owns the data directory, it executes the run and this command follows it.
 
     \b
@@ -111,9 +114,11 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     7 uncertain, 130 interrupted
     """
     compiled: Compiled = ctx.meta[COMPILED]
-    compiled = evolve(compiled, plan=choose_executor(compiled.plan, options["executor"]))
     flags: Flags = ctx.meta[FLAGS]
     options["deployed"] = ctx.meta.get(DEPLOYED)
+    if APP_FLOW in ctx.meta or split_app_base(str(compiled.base)):
+        compiled = _for_app(ctx, compiled, options)
+    compiled = evolve(compiled, plan=choose_executor(compiled.plan, options["executor"]))
     if options["deployed"] and (options["ephemeral"] or options["no_bundle"]):
         raise UsageError("--ephemeral and --no-bundle need a flow file, not the name of a deployed flow")
     if options["ephemeral"] and (options["from_node"] or options["only"]):
@@ -148,6 +153,23 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         print_dry_run(compiled, params, selection, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+
+
+def _for_app(ctx: click.Context, compiled: Compiled, options: dict[str, Any]) -> Compiled:
+    """Return an app's flow as it is submitted to its workers, and adapt `options`. Raises UsageError."""
+    from graft.api.starts import Start
+
+    for name in ("executor", "ephemeral", "no_bundle", "pdb"):
+        if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            problem = f"{flag_name(name)} does not apply to {compiled.plan.name}, which runs on the workers of its app"
+            raise UsageError(problem)
+        options[name] = None
+    if (flow := ctx.meta.get(APP_FLOW)) is None:
+        return compiled
+    options["location"] = with_app_location(ctx, options["location"], flow.location_arguments)
+    # As with a deployed flow, there are no files to send.
+    options["deployed"] = Start(flow.plan, {}, flow.base)
+    return evolve(compiled, plan=flow.plan, base=flow.base)
 
 
 def _warn_about_directories(compiled: Compiled, flow: str, *, is_remote: bool) -> None:
