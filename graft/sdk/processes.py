@@ -222,7 +222,8 @@ class EnginePool:
 
     def submit(self, location: Location, request: bytes, deliver: Deliver) -> tuple[EngineProcess, Callable[[], None]]:
         """Start a call, and return its engine and the function that cancels it."""
-        key = location, host_state()
+        # A test of an app may patch the environment at any time, but its steps do not run in the engine.
+        key = location, None if location.is_temporary else host_state()
         with self._lock:
             engine = self._engines[key] = self._engines.pop(key) if key in self._engines else self._start(location)
             try:
