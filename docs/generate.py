@@ -418,6 +418,7 @@ def sim_models() -> str:
 PYTHON_API = (
     ("Running flows", "graft", "run arun start astart get_run aget_run resume_runs aresume_runs shutdown"),
     ("Run handles and failures", "graft", "Run AsyncRun RunFailed RunCancelled RunBlocked"),
+    ("Apps", "graft", "App"),
     ("Defining flows", "graft", "flow task Planned Param Retry secret scope finally_ repeat"),
     ("Nurseries and cancel scopes", "graft", "open_nursery Nursery move_on_after fail_after CancelScope"),
     (
@@ -447,6 +448,7 @@ PYTHON_API = (
     ("Compiling flows", "graft_dsl", "compile_file compile_text Compiled Diagnostic render coerce_params"),
     ("Flow tools", "graft_dsl", "format_text to_toml render_graph json_schema explain"),
 )
+INTERNAL_MEMBERS = ("App.guest", "App.offer", "App.target_of")  # only Graft's workers and commands call these
 NOT_CONSTRUCTED = (
     "Run",
     "AsyncRun",
@@ -512,6 +514,8 @@ def document_members(cls: type) -> Iterator[str]:
     """Yield an entry for each public method and property, including inherited ones."""
     bases = [base for base in cls.__mro__ if base.__module__.startswith("graft")]
     for name in dict.fromkeys(name for base in bases for name in vars(base) if not name.startswith("_")):
+        if f"{cls.__name__}.{name}" in INTERNAL_MEMBERS:
+            continue
         member = getattr(cls, name)
         if isinstance(member, property):
             signature = f"{name}: {member.fget.__annotations__['return']}"

@@ -39,8 +39,13 @@ logger = logging.getLogger("graft.app")
 
 
 def current_loop() -> Loop:
-    """Return the event loop that runs the calling task."""
-    return trio.lowlevel.current_trio_token() if is_trio() else asyncio.get_running_loop()
+    """Return the event loop that is running in this thread, if any."""
+    with suppress(RuntimeError):
+        if is_trio():
+            return trio.lowlevel.current_trio_token()
+    with suppress(RuntimeError):
+        return asyncio.get_running_loop()
+    return None
 
 
 class WorkerThread:
@@ -50,7 +55,6 @@ class WorkerThread:
         self.loop = loop
         self._app = app
         self._location = location
-        self._loop_thread = None if loop is None else threading.get_ident()
         self._started: Future[None] = Future()
         self._stopped: Future[None] = Future()
         self._lock = threading.RLock()  # A signal handler may request a stop.
@@ -64,7 +68,13 @@ class WorkerThread:
 
     def is_on_loop(self) -> bool:
         """Return whether the calling thread runs the app's async tasks."""
-        return threading.get_ident() == self._loop_thread
+        loop = current_loop()
+        if self.loop is not None:
+            return self.loop is loop
+        from graft.guest.worker import running_guest
+
+        guest = running_guest()
+        return loop is not None and guest is not None and guest.app == self._app.name
 
     async def wait_started(self, waiter: Waiter) -> None:
         """Wait until the release is registered, or raise the error that prevented it."""

@@ -608,4 +608,6 @@ class Session:
                 await reply("notice", f"run {run_id} is waiting: {waiting}")
 
     async def _blocked_runs(self) -> dict[str, InboxItem]:
-        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in BLOCKING_KINDS}
+        # Outside a test, another release may yet continue a run that the current one cannot.
+        kinds = (*BLOCKING_KINDS, "unreplayable") if self._location.is_temporary else BLOCKING_KINDS
+        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in kinds}

@@ -114,8 +114,8 @@ def test_the_default_release_depends_only_on_the_imported_source(project, import
 def test_play_needs_no_app(project, import_app):
     project.write("declared_shop.py", SHOP)
     app = import_app(project.directory)
-    assert play(app.flows["order"], {"n": 4}, real=True).result == 8
-    assert play(app.flows["report"], mock={"double": 5}).result == 5
+    assert play(app.flows["order"], params={"n": 4}, real=True).result() == 8
+    assert play(app.flows["report"], mock={"double": {"out": 5}}).outputs == {"result": 5}
     assert not project.data.exists()
 
 
@@ -153,3 +153,31 @@ def test_graft_worker_explains_a_bad_target(project, arguments, problem):
     assert code == 2
     assert problem in err
     assert "Traceback" not in err
+
+
+@pytest.mark.slow
+def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project):
+    pytest.importorskip("django")
+    project.write("shop.py", SHOP + "\n@graft.flow\nasync def plain(): ...\n")
+    done = project.python(
+        """
+        import django, graft, shop, sys, warnings
+        from django.conf import settings
+        from django.test.utils import setup_databases, setup_test_environment
+
+        warnings.simplefilter("always")
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "real.db"}})
+        django.setup()
+        setup_test_environment()
+        shop.plain()
+        setup_databases(0, False)
+        graft.start(shop.order)
+        print("now", file=sys.stderr)
+        shop.plain()
+        shop.plain()
+        """
+    )
+    before, _, after = done.stderr.partition("now")
+    assert "test database" not in before
+    assert after.count("Django's test database is active") == 1
+    assert "graft.App" in after

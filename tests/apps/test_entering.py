@@ -243,7 +243,7 @@ def test_an_explicit_location_wins_and_an_ambiguous_id_is_refused(app, tmp_path,
             with pytest.raises(UnknownRun):
                 graft.get_run("twice", order)
             assert graft.run(order, id="twice") == "done"
-            with pytest.raises(UsageError, match="there is a run twice in .* and in "):
+            with pytest.raises(UsageError, match=r"there is a run twice in .* and in "):
                 graft.get_run("twice")
             assert elsewhere.status() != "succeeded"
     finally:

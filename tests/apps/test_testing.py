@@ -62,7 +62,7 @@ def test_a_patch_applies_and_the_engine_is_private(monkeypatch):
         monkeypatch.setenv("CHANGED", "1")
         assert graft.get_run("first").result() == "fake"
     assert not os.path.exists(directory)
-    with pytest.raises(UsageError, match="deleted when `app.testing"):
+    with pytest.raises(UsageError, match="this run was deleted"):
         run.status()
     with shop.testing(), pytest.raises(UnknownRun):
         graft.get_run("first")
