@@ -6,7 +6,6 @@ A step that this release cannot start fails with `REPLAY`, which parks its run u
 from __future__ import annotations
 
 import hashlib
-import inspect
 import sys
 from functools import partial
 from pathlib import Path
@@ -30,6 +29,7 @@ from graft.plan.apps import REPLAY
 from graft.plan.validators import is_validator
 from graft.usercode import Context, PythonFunction, TargetProblem
 from graft.values import CodecError
+from graft.values.classes import prefer_imported_modules
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure
@@ -72,6 +72,7 @@ class GuestProcess:
             self._loops["trio"] = TrioLoop(guest.loop)
         elif guest.loop is not None:
             self._loops["asyncio"] = AsyncioLoop(guest.loop)
+        prefer_imported_modules()
         if guest.is_guarded:
             guard_connections()
 
@@ -162,14 +163,12 @@ class GuestProcess:
                 context = context or await make_context(attempt)
                 managers = [partial(around, context) for around in self._guest.around_step]
             await prepare_call(attempt, function, bound, context if function.context else None)
-            # A decorator that is not async itself still belongs on the loop, as in a plain call.
-            is_async = function.is_async or inspect.iscoroutinefunction(inspect.unwrap(function.function))
-            if not is_async:
+            if not function.is_async:
                 step.slot = step.slot or ThreadSlot(attempt.resources.thread_slots)
                 await step.slot.acquire_on_behalf_of(None)
             await trio.lowlevel.checkpoint_if_cancelled()
             call = partial(_call, attempt, function, bound, context)
-            invocation = Invocation(call, managers, self._loop_for(action), is_async=is_async)
+            invocation = Invocation(call, managers, self._loop_for(action), is_async=function.is_async)
             result = await self._wait(attempt, step, invocation)
         finally:
             step.is_finished = True

@@ -33,6 +33,7 @@ from graft.plan.actions import PythonAction
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, split_target
 from graft.usercode.param_validators import ParamValidator
+from graft.values.classes import load_module
 from graft_dsl.python.methods import is_bound_method, method_refusal
 from graft_dsl.python.options import Configured
 from graft_dsl.python.steps import FlowFunction, Task
@@ -128,6 +129,8 @@ class Targets:
         elif _LOCALS in owner.split("."):
             candidates = self._nested.get(f"{module}:{owner}", [])
             found = candidates[0] if len(candidates) == 1 else _MISSING
+        elif module == "__main__":
+            found = self._find_in_script(owner)
         else:
             found = _attribute(_import(module, target), owner)
         if param and isinstance(found, FlowFunction):
@@ -137,6 +140,16 @@ class Targets:
             missing = f"flow `{owner}`" if module == APP_MODULE else f"function `{owner}` in `{module}`"
             raise TargetProblem(f"this release has no {missing}", type="python.AttributeError")
         return found
+
+    def _find_in_script(self, name: str) -> Any:
+        """Find what a script has defined. This process may have imported that script, as `graft worker` does."""
+        modules = {_module_name(flow.function.__module__) for flow in self._flows.values()}
+        for module in ("__main__", *(() if "__main__" in modules else sorted(modules))):
+            found = _attribute(sys.modules.get(module), name)
+            # Another script may have imported something else under that name, such as `main`.
+            if isinstance(found, (Task, FlowFunction)) or _module_name(getattr(found, "__module__", "")) == module:
+                return found
+        return _MISSING
 
 
 def _accepting_validator(module: str, name: str) -> ParamValidator:
@@ -210,7 +223,10 @@ def _captured(function: object) -> Iterator[object]:
 
 def _import(module: str, target: str) -> object:
     try:
-        return importlib.import_module(module)
+        # A script is not imported a second time under the name of its file.
+        return (
+            importlib.import_module(module) if module in sys.modules else load_module(module, importlib.import_module)
+        )
     except (Exception, SystemExit) as error:
         problem = f"this release cannot import `{module}` (required by `{target}`): {type(error).__name__}: {error}"
         raise TargetProblem(problem, type=f"python.{type(error).__name__}") from error

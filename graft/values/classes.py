@@ -19,6 +19,8 @@ sent_with: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
 rebuilt_classes: Final[WeakSet[type]] = WeakSet()
 """The classes that Graft has made, under the names of others (`graft.values.class_descriptions`)."""
 
+_prefers_imported_modules = False
+
 
 def class_reference(cls: type) -> str:
     """Return `module:QualifiedName`, followed by `@target` if only that task has the class."""
@@ -34,8 +36,19 @@ def class_name(cls: type) -> str:
     return f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
 
 
+def prefer_imported_modules() -> None:
+    """Stop taking the script for a module that has also been imported, because this process runs an app's steps.
+
+    A script that calls `uvicorn.run("main:api")` exists twice, and the app uses the classes of the imported copy.
+    """
+    global _prefers_imported_modules
+    _prefers_imported_modules = True
+
+
 def load_module(name: str, importer: Importer) -> Any:
     """Import a module. Workers import a script under its file name, but in its own process it is `__main__`."""
+    if _prefers_imported_modules and name in sys.modules:
+        return importer(name)
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None)
     file = Path(getattr(main, "__file__", None) or "")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import dataclass, make_dataclass
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 from attrs import evolve
@@ -19,6 +21,7 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.records import Cache
 from graft.usercode import TargetProblem
+from graft.values import Encoder
 from graft.worker.assignment import CacheHit
 from tests.apps.guests import open_guest
 from tests.support.attempts import const, error, value
@@ -104,6 +107,39 @@ def test_functions_that_another_worker_could_confuse_are_refused():
         targets.target_of(make_charge("c"))
     with pytest.raises(TargetProblem):
         targets.resolve(f"{__name__}:make_charge.locals.regional")
+
+
+def test_a_script_and_a_process_that_imports_it_find_each_others_tasks(monkeypatch):
+    script = ModuleType("__main__")
+    script.__file__ = "/srv/unimported_shop.py"
+    script.refund = charge_eu
+    script.main = pytest.main
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    targets = Targets({"order": order})
+    assert targets.resolve("unimported_shop:refund").function is charge_eu.function
+    assert targets.resolve("__main__:charge").function is charge.function
+    with pytest.raises(TargetProblem):
+        targets.resolve("__main__:main")
+
+
+@dataclass
+class Cart:
+    count: int
+
+
+def is_cart(cart):
+    return isinstance(cart, Cart)
+
+
+async def test_a_script_that_is_also_imported_gets_the_classes_of_the_imported_copy(tmp_path, monkeypatch):
+    script = ModuleType("__main__")
+    script.__spec__ = __spec__
+    script.Cart = make_dataclass("Cart", ["count"])
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    async with open_guest(tmp_path) as bench:
+        bench.values["cart"] = Encoder(None).exact(Cart(1))
+        arguments = ("dict", (("const", "cart"), ("var", "cart")))
+        assert value(await bench.do(PythonAction(f"{__name__}:is_cart", arguments, role="call"))) is True
 
 
 def test_checking_a_node_resolves_its_undo():

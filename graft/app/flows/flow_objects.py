@@ -191,7 +191,13 @@ def compile_in_process(
             return inspector()(target, base)
 
         compiled = compile_documents(
-            documents, base, python=signature, flows=flow_builder(inspector), splice=splice, allow_outside=True
+            documents,
+            base,
+            python=signature,
+            flows=flow_builder(inspector),
+            splice=splice,
+            allow_outside=True,
+            pauses_gc=flow.app is None,
         )
     if not (imported or compiled.declared.has_other_files):  # it depends on nothing but the trace
         _compiled[flow] = trace, compiled
