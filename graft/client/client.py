@@ -234,6 +234,11 @@ class Client:
             call = partial(calls.long_poll, rpc.service, rpc.name, request)
         return decode_reply(await (call_since(calls, rpc.since, call) if rpc.since else call()))
 
+    async def _with_channel(self, use: Callable[[Channel], Awaitable[None]], *, since: int) -> None:
+        """Call `use` with one member after another until it returns. It needs the cluster version `since`."""
+        calls = self._call
+        await call_since(calls, since, partial(calls.link.retry, lambda channel, _: use(channel), streams=True))
+
     @property
     def _change_seconds(self) -> float:
         return max(self._call_seconds, CHANGE_SECONDS)

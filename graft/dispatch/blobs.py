@@ -17,12 +17,11 @@ from graft.engine.driver.host import Host
 from graft.errors import GraftError, StorageError
 from graft.ids import KeyParts
 from graft.namespaces import namespace_of
-from graft.plan import ErrorRecord
 from graft.plan.artifacts import stored_bytes, stored_hashes
 from graft.plan.spilled import value_blobs
 from graft.service.maintenance.blob_claims import release_claims_periodically
 from graft.worker import Assignment, Outcome
-from graft.worker.assignment import CacheHit, CacheLookup
+from graft.worker.assignment import CacheHit, CacheLookup, without_files
 from graft.worker.inputs import names_read
 
 STOP_SECONDS: Final = 5.0  # grace period for a cancelled attempt to replicate its files
@@ -118,12 +117,3 @@ def input_hashes(assignment: Assignment, find: Callable[[bytes], Iterable[str]])
         with suppress(GraftError):
             hashes.update(find(msgspec.json.encode(assignment.lookup(name))))
     return hashes
-
-
-def without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
-    """Return the outcome of an attempt whose files cannot be stored. An earlier failure keeps its own error."""
-    if outcome.status != "succeeded":
-        return replace(outcome, artifacts=None)
-    title = f"the files of the step cannot be stored: {error.message}"
-    record = ErrorRecord("output_schema", title, error.hint or "", assignment.path, assignment.attempt)
-    return Outcome("failed", error=record)

@@ -15,6 +15,9 @@ stage                 what it does                                     why it is
 ====================  ===============================================  =================================================
 
 The worker is this process (under `graft run`), the host pool, or an external executor.
+
+The attempts of apps run in no local process. They pass only `Tracing`, `BlobClaims` and `Replication`, and then
+`AppWorkers` sends them to an attached worker.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ import trio
 from msgspec.structs import replace
 
 from graft.api.blob_fetch import no_fetch
+from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.blobs import BlobClaims, FileReplicas, Replication
 from graft.dispatch.jobs.service import open_jobs
 from graft.dispatch.jobs.settings import JobSettings
@@ -58,7 +62,7 @@ async def open_pipeline(
     own: CallerEnvironment | None = None,
     files: FileReplicas | None = None,
     traceparent: Callable[[Assignment], str] | None = None,
-) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None]]:
+) -> AsyncIterator[tuple[Pipeline, RunEnvironments | None, AppWorkers]]:
     """Open the pipeline of a member with the data directory `data`. Its background tasks run in `nursery`.
 
     Unless `settings.is_server`, steps run in this process where possible, and `own` is the environment of its command.
@@ -77,14 +81,22 @@ async def open_pipeline(
             await nursery.start(environments.run)
         has_files, fetch = host.environment.blobs is not None, no_fetch if files is None else files.fetch
         owner_of = None if confinement is None else confinement.users.blobs_of
+        tracing = None if traceparent is None else Tracing(traceparent)
+        claims = BlobClaims(host, nursery) if has_files else None
+        replication = None if files is None else Replication(files, nursery)
         stages = (
-            None if traceparent is None else Tracing(traceparent),
+            tracing,
             Workspaces(host, settings.directory, nursery, fetch, owner_of) if has_files else None,
-            BlobClaims(host, nursery) if has_files else None,
-            None if files is None else Replication(files, nursery),
+            claims,
+            replication,
             confinement,
             environments,
             PythonEnvironments(host, hosts, jobs, nursery, worker, own),
         )
-        pipeline = Pipeline(list(filter(None, stages)), worker or hosts, nursery, (hosts, jobs) if worker else (jobs,))
-        yield pipeline, environments
+        apps = AppWorkers(host, nursery)
+        app_stages = (tracing, claims, replication, apps)
+        others = (hosts, jobs, apps) if worker else (jobs, apps)
+        pipeline = Pipeline(
+            list(filter(None, stages)), worker or hosts, nursery, others, list(filter(None, app_stages))
+        )
+        yield pipeline, environments, apps

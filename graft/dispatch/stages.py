@@ -32,6 +32,7 @@ class Attempt:
     settle: Settle
     start: Callable[[Assignment, Settle], None]  # hands it to a worker
     number: int  # the order of arrival
+    stages: Sequence[Stage] = ()  # those that apply to it
     caller: CallerEnvironment | None = None  # that of the run's local command, unless it is the default worker's
     directory: bytes = b""  # the working directory of a local run that continues in the server's environment
     warning: str = ""  # why the Python environment that the flow declares is not used
@@ -72,11 +73,20 @@ class Destination(Protocol):
 
 
 class Pipeline:
-    """An `AttemptRunner` that passes attempts through `stages` to `worker`, unless a stage selects one of `others`."""
+    """An `AttemptRunner` that passes attempts through `stages` to `worker`, unless a stage selects one of `others`.
+
+    The attempts of apps pass through `app_stages` instead.
+    """
 
     def __init__(
-        self, stages: Sequence[Stage], worker: AttemptRunner, nursery: trio.Nursery, others: Sequence[Destination] = ()
+        self,
+        stages: Sequence[Stage],
+        worker: AttemptRunner,
+        nursery: trio.Nursery,
+        others: Sequence[Destination] = (),
+        app_stages: Sequence[Stage] = (),
     ) -> None:
+        self._app_stages = app_stages
         self._stages, self._start, self._nursery = stages, worker.start, nursery
         self._workers: Sequence[Destination] = (worker, *others)
         self._numbers = count()
@@ -86,7 +96,8 @@ class Pipeline:
 
     def start(self, assignment: Assignment, settle: Settle) -> None:
         if (assignment.key, assignment.token) not in self._waiting:
-            self._prepare(Attempt(assignment, settle, self._start, next(self._numbers)))
+            stages = self._stages if assignment.app is None else self._app_stages
+            self._prepare(Attempt(assignment, settle, self._start, next(self._numbers), stages))
 
     def cancel(self, key: StepKey, token: int) -> None:
         if (key, token) in self._waiting:
@@ -105,7 +116,7 @@ class Pipeline:
         return [note for worker in self._workers for note in worker.progress(run_no)]
 
     def _prepare(self, attempt: Attempt) -> None:
-        for stage in self._stages[len(attempt.received) :]:
+        for stage in attempt.stages[len(attempt.received) :]:
             attempt.received.append(attempt.assignment)
             if (result := stage.prepare(attempt)) is not None:
                 self._delay(attempt, result if isinstance(result, Wait) else Wait(partial(_return, result), inf))
@@ -115,7 +126,7 @@ class Pipeline:
     def _finish(self, attempt: Attempt, outcome: Outcome) -> None:
         while attempt.received:
             attempt.assignment = attempt.received[-1]
-            result = self._stages[len(attempt.received) - 1].finish(attempt, outcome)
+            result = attempt.stages[len(attempt.received) - 1].finish(attempt, outcome)
             if isinstance(result, Wait):
                 self._delay(attempt, result)
                 return

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
+
+from attrs import evolve
 
 from graft.api.bundles import absolute_base, split_base
 from graft.api.validation import refuse_app_base, validate_base, validate_schedules, validate_triggers
-from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment
+from graft.engine.commands import ActivateVersion, DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.driver.host import Host
 from graft.engine.effects import Applied
-from graft.engine.registries.deployments import STALE
+from graft.engine.records import ReleaseFlow
+from graft.engine.registries.deployments import NO_PLAN, STALE
 from graft.errors import UsageError, too_old
+from graft.namespaces import namespace_of, unqualified
 from graft.plan.deployment import TIMESTAMPED_SINCE, encode_schedule, encode_trigger
 from graft.plan.quantities import render_size
 from graft.service.plan_registry import PlanRegistry
@@ -58,6 +63,26 @@ class DeploymentOperations:
             applied = await self._plans.submit_with_plan(plan, command, None)
             if _is_accepted(applied):
                 return int(applied.result)
+
+    async def register_release(self, app: str, release: str, flows: Sequence[Deploy], note: str) -> None:
+        """Record that a worker of a release has connected. `app` is a stored name. Raises UsageError."""
+        plans = [self._plans.confine(flow.plan, namespace_of(app)) for flow in flows]
+        if len({plan.name for plan in plans}) < len(plans):
+            raise UsageError(f"two flows of the app {unqualified(app)} have the same name")
+        registered = []
+        for flow, plan in zip(flows, plans, strict=True):
+            self.validate(evolve(flow, plan=plan))
+            retention = (flow.retention.keep, flow.retention.age_ms)
+            registered.append(ReleaseFlow(self._plans.hash_of(plan), *_encode_rules(flow), retention))
+        while True:
+            for plan, record in zip(plans, registered, strict=True):
+                await self._plans.ensure_registered(plan, record.plan, None)
+            command = RegisterRelease(app, release, tuple(registered), note, **self._host.stamp())
+            refusal = (await self._host.submitter.request(command)).refused
+            if refusal is None:
+                return
+            if refusal != NO_PLAN:  # otherwise a plan was garbage-collected in the meantime
+                raise UsageError(f"the app {unqualified(app)} cannot be registered: {refusal}")
 
     async def activate(self, name: str, number: int, note: str) -> None:
         """Make a stored version the current one. Raises UnknownFlow."""

@@ -80,7 +80,7 @@ def workflow_handlers(service: LocalService) -> Mapping[str, Any]:
             request.run_id, decode_untrusted_plan(request.plan) if request.plan else None, request.base
         ),
         "Remove": _remove,
-        "DeployFlow": _deploy,
+        "DeployFlow": lambda service, request: service.deploy(decode_deploy(request), request.reason),
         "SetSchedules": _set_schedules,
         "PauseSchedule": _pause_schedule,
         # For clients of release 3d910dd
@@ -265,10 +265,10 @@ async def _remove(service: LocalService, request: pb.RemoveRequest) -> Sequence[
     return await service.remove(request.run_ids, request.reason)
 
 
-async def _deploy(service: LocalService, request: pb.DeployRequest) -> int:
+def decode_deploy(request: pb.DeployRequest) -> Deploy:
     plan, retention = decode_untrusted_plan(request.plan), _retention(request) or RunRetention()
     rules = tuple(map(decode_schedule, request.schedules)), tuple(map(decode_trigger, request.triggers))
-    return await service.deploy(Deploy(plan, request.base, request.source, *rules, retention), request.reason)
+    return Deploy(plan, request.base, request.source, *rules, retention)
 
 
 async def _set_schedules(service: LocalService, request: pb.SetSchedulesRequest) -> Sequence[str]:

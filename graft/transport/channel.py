@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import logging
 import math
+import os
+import socket
 import ssl
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Any, Final
+from weakref import WeakSet
 
 import grpclib.client
 import trio
@@ -59,6 +62,17 @@ log = logging.getLogger(__name__)
 UNARY_RESERVE_DIVISOR = 8
 """One in this many of the server's concurrent streams is reserved for unary calls."""
 MAX_POLLERS = 8  # callers that poll at a time because they got no stream; see `Channel.can_hold_stream`
+
+_SOCKETS: Final = WeakSet[socket.socket]()
+
+
+def _close_after_fork() -> None:
+    """Close a child's copies of the connections, which would hide the death of its parent from the servers."""
+    for sock in list(_SOCKETS):
+        sock.close()
+
+
+os.register_at_fork(after_in_child=_close_after_fork)
 
 
 # Calls
@@ -432,6 +446,7 @@ class Channel:
             try:
                 await self.ensure_connected()
                 assert self._protocol is not None
+                self._protocol.call_started(f"{service}/{method}")
                 call = ClientCall(
                     self._protocol, self.address, spec, timeout, self._namespace, self._superseded, self._opening
                 )
@@ -546,6 +561,7 @@ class Channel:
     async def _dial(self) -> None:
         address = parse_address(self.address)
         sock = await dial(address)
+        _SOCKETS.add(sock)
         tls: Tls | None = None
         peer = ""
         try:

@@ -155,6 +155,7 @@ class GraftProtocol(H2Protocol):
         self.limits, self.on_violation = limits, on_violation
         self.ready = trio.Event()  # set on the peer's first HTTP/2 event
         self.lost = trio.Event()
+        self._keepalive_timeout_seconds = limits.keepalive_timeout_seconds
         self._data_arrived = trio.Event()  # since the latest keepalive ping
         self.last_call_at = trio.current_time()  # when the latest call finished; server side only
         self.on_writable: list[Callable[[], None]] = []
@@ -322,11 +323,16 @@ class GraftProtocol(H2Protocol):
             with suppress(H2Error):  # already closed
                 self.connection.h2.ping(bytes(8))
             self.connection.flush()
-            with trio.move_on_after(self.limits.keepalive_timeout_seconds):
+            with trio.move_on_after(self._keepalive_timeout_seconds):
                 await self._data_arrived.wait()
             await trio.lowlevel.checkpoint()  # if this process was stalled, let the reader catch up first
             if not self._data_arrived.is_set():
                 self.connection.close()
+
+    def call_started(self, method: str) -> None:
+        """Relax the keepalive for a worker's stream. It has its own heartbeats, which tolerate a busy process."""
+        if method == "Workflows/Attach":
+            self._keepalive_timeout_seconds = max(self._keepalive_timeout_seconds, self.limits.stall_seconds)
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer acknowledges a ping in time, which proves that its process is responsive."""

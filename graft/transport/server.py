@@ -481,6 +481,7 @@ class _Handler(ServerHandler):
         elif parse_timeout(headers) == 0:  # grpclib would log this with a traceback
             _reject_stream(stream, Status.DEADLINE_EXCEEDED, "the deadline has already passed", release_stream)
         else:
+            self.protocol.call_started(method)
             self._call(stream, headers, release_stream)
 
     def _release(self, release_stream: Callable[[], Any]) -> None:

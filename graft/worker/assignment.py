@@ -8,12 +8,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
+from graft.errors import StorageError
 from graft.expressions.dataflow import NO_DATAFLOW, StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
+from graft.plan.calls import is_function
 from graft.plan.spilled import INLINE_BYTES
 from graft.statuses import SUSPENDED, OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
@@ -87,6 +90,13 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     emit: Callable[[Sequence[bytes]], None] | None = None  # receives JSON chunks, on the Trio thread
     app: AppRelease | None = None  # set if a worker of this release runs it; `base` is then relative
     flow: str = ""  # in an app: the name of the run's flow
+    forward_log: Callable[[bytes], None] | None = None  # receives its log's lines instead of a file, on any thread
+
+    @property
+    def is_restart(self) -> bool:
+        """True if an earlier start of this attempt was lost."""
+        # Unlike the attempt number, the token counts every start. An async flow starts once per activation.
+        return self.token != self.attempt and not is_function(self.node)
 
     @property
     def max_inline_bytes(self) -> int:
@@ -133,3 +143,12 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
 
 Settle = Callable[[Assignment, Outcome], None]
 """A non-blocking callback, invoked once per attempt on the Trio thread."""
+
+
+def without_files(assignment: Assignment, outcome: Outcome, error: StorageError) -> Outcome:
+    """Return the outcome of an attempt whose files cannot be stored. An earlier failure keeps its own error."""
+    if outcome.status != "succeeded":
+        return replace(outcome, artifacts=None)
+    title = f"the files of the step cannot be stored: {error.message}"
+    record = ErrorRecord("output_schema", title, error.hint or "", assignment.path, assignment.attempt)
+    return Outcome("failed", error=record)

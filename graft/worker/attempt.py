@@ -122,11 +122,13 @@ class RunningAttempt:
         with INIT_LOCK:
             if self._log is not None:
                 return self._log
-            # Unlike the attempt number, the token counts every start. An async flow starts once per activation.
-            is_restart = assignment.token != assignment.attempt and not is_function(assignment.node)
-            log = self._log = self.resources.logs.open_writer(
-                assignment.run_id, assignment.path, assignment.attempt, redactor, is_restart=is_restart
-            )
+            if assignment.forward_log is not None:
+                log = StepLog(None, assignment.attempt, redactor, forward=assignment.forward_log)
+            else:
+                log = self.resources.logs.open_writer(
+                    assignment.run_id, assignment.path, assignment.attempt, redactor, is_restart=assignment.is_restart
+                )
+            self._log = log
             if self.resources.settings.is_shared_host:  # a thread that this step starts may print for other runs
                 log.redact_others = self.resources.secrets.redact_all
         for warning in (

@@ -15,7 +15,7 @@ import trio
 from attrs import Factory, define
 from msgspec.structs import replace
 
-from graft.dispatch.blobs import input_hashes, without_files
+from graft.dispatch.blobs import input_hashes
 from graft.dispatch.isolation.directories import grant_directory, prepare_data_directory
 from graft.dispatch.isolation.user_blobs import UserBlobs
 from graft.dispatch.stages import Attempt, Stage, Wait
@@ -29,7 +29,7 @@ from graft.service.queries.history import FILES, LOGS
 from graft.storage.blobs import BlobDirectory
 from graft.storage.failures import translate
 from graft.worker import Assignment, HostSettings, Outcome
-from graft.worker.assignment import CacheHit, CacheLookup
+from graft.worker.assignment import CacheHit, CacheLookup, without_files
 from graft.worker.hosts.environment import HostUser, resolve_user
 from graft.worker.logs.store import safe_name
 from graft.worker.settings import LOCAL

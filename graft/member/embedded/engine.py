@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
@@ -65,8 +66,11 @@ SLOTS: Final = (("*", 1024), *KIND_SLOTS.items())  # concurrent attempts, in tot
 class Embedded(Runs):
     """The runs of the in-process engine."""
 
-    def __init__(self, host: Host, space: SpaceMonitor, sweeper: Sweeper, collector: FileCollector) -> None:
+    def __init__(
+        self, host: Host, space: SpaceMonitor, sweeper: Sweeper, collector: FileCollector, apps: AppWorkers
+    ) -> None:
         super().__init__(host)
+        self.apps = apps
         self.host, self.space = host, space
         self.collector, self._sweeper = collector, sweeper
         self.anomalies = AnomalyHooks(host, self)
@@ -204,12 +208,12 @@ async def _open_engine(
                 jobs = JobSettings(directory or data, settings, is_ephemeral=ephemeral)
                 async with (
                     open_hosted_worker(HostSettings(settings), on_demand=True) as hosts,
-                    open_pipeline(host, hosts, nursery, jobs, data=data, own=caller) as (pipeline, environments),
+                    open_pipeline(host, hosts, nursery, jobs, data=data, own=caller) as (pipeline, environments, apps),
                 ):
                     await host.serve_standalone(pipeline, stopped_at)
                     if not ephemeral:
                         nursery.start_soon(_record_liveness, lock)
-                    engine = Embedded(host, space, sweeper, collector)
+                    engine = Embedded(host, space, sweeper, collector, apps)
                     engine.candidates, engine.environments = indexer, environments
                     for task in (host.lead, space.run, sweeper.run, collector.run, indexer.run, engine.anomalies.run):
                         nursery.start_soon(task)

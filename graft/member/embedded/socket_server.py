@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Any, Final, NoReturn
 
 import trio
 
 from graft.api.membership import ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
+from graft.dispatch.apps.handler import attach
 from graft.errors import RunConflict
 from graft.member.embedded.engine import Embedded
 from graft.member.embedded.environment_handlers import with_environments
@@ -88,7 +90,7 @@ async def serve(engine: Embedded, sock: socket.socket, calls: SocketCalls) -> No
     if engine.environments is not None:
         workflows = with_environments(workflows, engine.environments)
     handlers = {
-        "Workflows": workflows,
+        "Workflows": {**workflows, "Attach": partial(attach, engine.apps, engine)},
         "Cluster": cluster_handlers(SingleMember(engine)),
     }
     services = {

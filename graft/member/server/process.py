@@ -20,6 +20,8 @@ from attrs import frozen
 from graft.config import Settings
 from graft.config.consistency import is_single_node
 from graft.config.namespaces import namespace_settings
+from graft.dispatch.apps.handler import attach
+from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.isolation.confinement import NamespaceUsers
 from graft.dispatch.isolation.diagnosis import access_warnings
 from graft.dispatch.jobs.settings import JobSettings
@@ -241,13 +243,13 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
         serving.standbys = Standbys(member, None if shared else files.fetch, serving.archiver.flush)
         jobs = JobSettings(parts.directory, hosting.worker, settings.executors, is_server=True)
         traceparent = serving.monitor.traceparent
-        pipeline, environments = await stack.enter_async_context(
+        pipeline, environments, apps = await stack.enter_async_context(
             open_pipeline(
                 member.host, worker, nursery, jobs, data=parts.directory, files=files, traceparent=traceparent
             )
         )
         assert environments is not None, "a server binds runs to environments"
-        web_host = _install_handlers(parts, member, prober, files, collector, environments, nursery)
+        web_host = _install_handlers(parts, member, prober, files, collector, environments, apps, nursery)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, log_sink)
             await nursery.start(member.run, pipeline)
@@ -409,6 +411,7 @@ def _install_handlers(
     files: FileExchange,
     collector: FileCollector,
     environments: RunEnvironments,
+    apps: AppWorkers,
     nursery: trio.Nursery,
 ) -> WebHost:
     """Install the gRPC handlers, and return the same services for the web front end."""
@@ -434,9 +437,10 @@ def _install_handlers(
         replicate=files.replicate_for_client,
         check_plan=ExecutorCheck(member.host, environments, serving.settings.executors, serving.settings.namespaces),
     )
+    workflows = with_environments(workflow_handlers(service), environments)
     handlers = {
         "Cluster": {**cluster_handlers(operators), **probing},
-        "Workflows": with_environments(workflow_handlers(service), environments),
+        "Workflows": {**workflows, "Attach": partial(attach, apps, member.runs)},
     }
     serving.dispatch.handlers |= {name: with_audit(name, methods, parts.audit) for name, methods in handlers.items()}
     return WebHost(serving.settings, service, operators, environments, serving.address, parts.security, parts.audit)

@@ -29,6 +29,8 @@ from graft.transport.statuses import decode_error
 
 AUDITED: Final = frozenset({"Cluster/Backup", *(name for name, method in METHODS.items() if method.mutates)})
 STARTS: Final = frozenset({"Workflows/Start", "Workflows/StartMany"})
+# These last as long as their caller, so their handler records only the first request, with its argument `audit`.
+SESSIONS: Final = frozenset({"Workflows/Attach"})
 # These must work without a quorum: one is local, and a repeated join may be what restores it.
 WITHOUT_QUORUM: Final = frozenset({"Cluster/TakeSnapshot", "Cluster/Join"})
 MAX_TARGETS: Final = 1000
@@ -155,7 +157,9 @@ def with_audit(service: str, handlers: Mapping[str, Any], trail: AuditTrail) -> 
     """Wrap those of a service's gRPC handlers whose methods are audited."""
     wrapped = dict(handlers)
     for name, handler in handlers.items():
-        if (method := f"{service}/{name}") in AUDITED:
+        if (method := f"{service}/{name}") in SESSIONS:
+            wrapped[name] = partial(handler, audit=partial(_audit_call, trail, method))
+        elif method in AUDITED:
             is_stream = METHODS[method].server_streaming and not METHODS[method].is_concurrent
             wrapped[name] = partial(_stream if is_stream else _call, trail, method, handler)
     return wrapped
@@ -185,7 +189,7 @@ def _audit_call(trail: AuditTrail, method: str, request: Any, caller: Caller) ->
     text = "Start" if method in STARTS else spec.name
     record = AuditRecord(CALLED, text, caller.address, caller.display_name, roles, method, namespace=namespace)
     audited = AuditedRequest(trail, record)
-    if spec.is_concurrent or not spec.client_streaming:
+    if spec.is_concurrent or not spec.client_streaming or method in SESSIONS:
         audited.describe(fields := _fields(request))
         if "plan" in fields and "run_id" not in fields:
             with suppress(ValueError, RecursionError):  # the handler reports an invalid plan

@@ -823,6 +823,34 @@ class RemoveDeploymentRequest(_message.Message):
     name: str
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
+class AttachRequest(_message.Message):
+    __slots__ = ("frames", "protocol", "name", "version", "flows", "max_steps", "hostname", "pid")
+    FRAMES_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    FLOWS_FIELD_NUMBER: _ClassVar[int]
+    MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
+    HOSTNAME_FIELD_NUMBER: _ClassVar[int]
+    PID_FIELD_NUMBER: _ClassVar[int]
+    frames: bytes
+    protocol: int
+    name: str
+    version: str
+    flows: _containers.RepeatedCompositeFieldContainer[DeployRequest]
+    max_steps: int
+    hostname: str
+    pid: int
+    def __init__(self, frames: _Optional[bytes] = ..., protocol: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., flows: _Optional[_Iterable[_Union[DeployRequest, _Mapping]]] = ..., max_steps: _Optional[int] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ...) -> None: ...
+
+class AttachReply(_message.Message):
+    __slots__ = ("frames", "close_reason")
+    FRAMES_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_REASON_FIELD_NUMBER: _ClassVar[int]
+    frames: bytes
+    close_reason: str
+    def __init__(self, frames: _Optional[bytes] = ..., close_reason: _Optional[str] = ...) -> None: ...
+
 class TokensRequest(_message.Message):
     __slots__ = ("read",)
     READ_FIELD_NUMBER: _ClassVar[int]

@@ -7,22 +7,19 @@ import math
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from graft.expressions import ProgramCache
-from graft.ids import KeyParts, StepKey
-from graft.plan import ErrorRecord, Node
-from graft.plan.codec import decode_node
+from graft.ids import StepKey
+from graft.plan import ErrorRecord
 from graft.platform.clocks import boottime
 from graft.security.keys.file_keys import file_key
-from graft.worker.assignment import Assignment, CacheHit, Outcome
-from graft.worker.heartbeat import ProgressNote
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.hosts import wire
+from graft.worker.hosts.exchange import AttemptReceiver
 from graft.worker.settings import WorkerSettings
 from graft.worker.spill_file import SpilledValue, SpillFile
 from graft.worker.worker import Worker, open_worker
@@ -91,11 +88,10 @@ class HostLoop:
         directory: Path | None = None,
     ) -> None:
         self._worker, self._channel, self._frames = worker, channel, frames
-        self._nodes: dict[int, tuple[Node, ProgramCache]] = {}
+        self._receiver = AttemptReceiver(self._send)
         self._attempts: dict[int, tuple[StepKey, int]] = {}
         self._cancelled: set[int] = set()  # by the member
         self._expired: set[int] = set()  # cancelled because the lease expired
-        self._lookups: dict[int, Callable[[CacheHit | None], None]] = {}  # pending cache lookups
         self._out = SendBuffer(channel, directory)
         self._member_slots: int | None = None  # the limit requested by the member
         self._slots: int | None = None  # the effective limit
@@ -144,15 +140,9 @@ class HostLoop:
 
     def _handle(self, message: wire.MemberMessage) -> None:
         match message:
-            case wire.DefineNode(node_id, json):
-                self._nodes[node_id] = (decode_node(json), ProgramCache())
-            case wire.ForgetNode(node_id):
-                del self._nodes[node_id]
             case wire.Cancel(number) if number in self._attempts:
                 self._cancelled.add(number)
                 self._worker.cancel(*self._attempts[number])
-            case wire.CacheResponse(number, result) if number in self._lookups:
-                self._lookups.pop(number)(result)
             case wire.Ping(sequence):
                 self._send(wire.Pong(sequence))
             case wire.Limit(slots):
@@ -162,6 +152,8 @@ class HostLoop:
                 self.stopping = True
                 self._worker.stop(grace_ms)
                 self._reading.cancel()
+            case _:
+                self._receiver.handle(message)
 
     def _accept(self, starts: list[wire.Start]) -> None:
         """Send `Accepted`, then start the attempts that are on time. See `wire` for why the order matters."""
@@ -178,30 +170,15 @@ class HostLoop:
 
     def _start(self, start: wire.Start) -> None:
         number = start.number
-        node, programs = self._nodes[start.node_id]
-        assignment = wire.read_start(
-            start,
-            node,
-            programs,
-            partial(self._look_up, number),
-            partial(self._waiting, number),
-            partial(self._emitted, number),
-        )
+        assignment = self._receiver.read(start, partial(self._waiting, number))
         self._attempts[number] = (assignment.key, assignment.token)
-        self._worker.start(assignment, partial(self._settled, number), partial(self._progressed, number))
+        self._worker.start(assignment, partial(self._settled, number), partial(self._receiver.report_progress, number))
         if self._lease is not None and boottime() >= self._lease:
             self._expire(number)
-
-    def _look_up(self, number: int, key: KeyParts, on_result: Callable[[CacheHit | None], None]) -> None:
-        self._lookups[number] = on_result
-        self._send(wire.CacheRequest(number, key))
 
     def _waiting(self, number: int, is_waiting: bool) -> None:
         self._send(wire.Waiting(number, is_waiting))
         self._push()  # the step may block the loop next
-
-    def _emitted(self, number: int, chunks: Sequence[bytes]) -> None:
-        self._send(wire.Chunks(number, list(chunks)))
 
     def _limit_slots(self) -> None:
         """Apply backpressure while results are unsent, since the member cannot count those."""
@@ -212,25 +189,16 @@ class HostLoop:
 
     def _settled(self, number: int, assignment: Assignment, outcome: Outcome) -> None:
         del self._attempts[number]
-        self._lookups.pop(number, None)
         expired, cancelled = number in self._expired, number in self._cancelled
         self._expired.discard(number)
         self._cancelled.discard(number)
         if expired and not cancelled and outcome.status != "succeeded":
             outcome = Outcome("lost", error=ErrorRecord("lost_member", LEASE_EXPIRED, "", assignment.path))
-        try:
-            data = wire.settled_frame(number, outcome)
-        except (OverflowError, ValueError, TypeError) as error:
-            problem = ErrorRecord("output_schema", f"the outcome of the step cannot be sent: {error}", "")
-            data = wire.settled_frame(number, Outcome("failed", error=problem))
-        self._out.put(data)
+        self._out.put(self._receiver.finish(number, outcome))
         if not self._attempts or self._out.is_full:  # there is nothing more to batch
             self._push()
         if self._out:
             self._has_output.set()
-
-    def _progressed(self, number: int, progress: ProgressNote) -> None:
-        self._send(wire.Heartbeat(number, progress.text, progress.at))
 
     # Lease
 

@@ -12,7 +12,6 @@ import signal
 import socket
 import sys
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -21,16 +20,13 @@ import attrs
 import trio
 
 from graft.namespaces import unqualified
-from graft.plan import Node
 from graft.plan.calls import needs_coroutine
-from graft.plan.codec import encode_node
 from graft.platform.processes import processes, signal_name
 from graft.security.keys.file_keys import file_key
 from graft.worker.assignment import Assignment, Outcome, Settle
-from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import wire
+from graft.worker.hosts.exchange import AttemptSender, SentAttempt
 from graft.worker.hosts.flow_table import FlowTable, RunningFlow
-from graft.worker.inputs import names_read
 from graft.worker.processes import process_table
 from graft.worker.processes.supervisor_client import SupervisedProcess, SupervisorClient, SupervisorLost
 from graft.worker.settings import WorkerSettings
@@ -39,7 +35,6 @@ READ_BYTES = 1 << 15  # a few hundred outcomes, before yielding to other tasks
 MAX_UNSENT = 4 * 1024 * 1024  # bytes; a host with a larger backlog gets no new attempts
 MAX_READS = 32  # maximum reads without yielding
 ACCEPT_SECONDS = 1.0  # a host must not start an attempt that it reads later than this
-MAX_CACHED_NODES = 4096  # per host
 STATUS_SECONDS = 1.0  # time to wait for the exit status after the socket closes
 STACK_SECONDS = 2.0  # time for a frozen host to write the stack of a flow
 CLOSE_SECONDS = 5.0  # time for a killed host to exit
@@ -60,24 +55,18 @@ class AttemptObserver(Protocol):
     def beat(self, text: str = "") -> None: ...
 
 
-class HostedAttempt:
+class HostedAttempt(SentAttempt):
     """An unsettled attempt. `host` is None while it is queued."""
 
     def __init__(self, assignment: Assignment, settle: Settle, observer: AttemptObserver | None = None) -> None:
-        self.assignment = assignment
-        self.settle = settle
+        super().__init__(assignment, settle)
         self.observer = observer
-        self.number = 0  # unique within the host
         self.host: HostProcess | None = None
         self.start_deadline = 0.0  # the latest allowed start (CLOCK_MONOTONIC)
         self.accepted = False  # acknowledged by the host
-        self.cancelled = False
         self.overdue_at = float("inf")  # the timeout deadline (Trio time)
         self.give_up_at = float("inf")  # when a healthy host would have settled it (Trio time)
-        self.progress: ProgressNote | None = None
-        self.emitted_bytes = 0
         self.heartbeat_at = 0.0  # the start or last heartbeat (Trio time)
-        self.is_waiting = False  # timeouts are paused while its files are prepared
         self.missed_heartbeat = False  # it missed a heartbeat in an unresponsive host
         self.has_lost_host = False  # its host exited without reporting an outcome
         self.queued_at: float | None = None  # set while it waits because other runs occupy the private hosts
@@ -101,21 +90,15 @@ class Freeze(NamedTuple):
     stack: list[tuple[str, int, str]]
 
 
-class _DefinedNode(NamedTuple):
-    node_id: int
-    node: Node  # kept alive, so that its `id()` stays unique
-    inputs: tuple[str, ...]
-
-
-class HostProcess:
+class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
     """A connection to one host. `down_reason` is set once it is unusable."""
 
     def __init__(self, channel: socket.socket, process: SupervisedProcess, flows: FlowTable | None = None) -> None:
+        super().__init__(wire.FrameReader(wire.FROM_HOST, wire.FRAME_MARGIN))
         self.process = process
         self.freeze: Freeze | None = None  # set if that is why it is down
         self.is_reported_hung = False  # the log says that it does not respond
         self._flows = flows
-        self.attempts: dict[int, HostedAttempt] = {}
         self.ready = trio.Event()
         self.finished = trio.Event()  # it has exited or must be killed
         self.down_reason: str | None = None
@@ -125,9 +108,6 @@ class HostProcess:
         self.switches = 0  # between tenants
         self.used_at = 0.0  # when it became ready or last reported an outcome
         self.is_retiring = False  # it exits after its current attempts
-        self.on_settled: Callable[[HostedAttempt, Outcome], None] = lambda _, __: None
-        self.on_progress: Callable[[HostedAttempt, ProgressNote], None] = lambda _, __: None
-        self.on_waiting: Callable[[HostedAttempt, bool], None] = lambda _, __: None
         self.on_response: Callable[[], None] = lambda: None
         self.on_returned: Callable[[list[HostedAttempt]], None] = lambda _: None
         self._raw = channel  # non-blocking
@@ -135,10 +115,6 @@ class HostProcess:
         self._out = bytearray()
         self._sending = 0  # bytes that the writer took out of the buffer
         self._has_output = trio.Event()
-        self._frames = wire.FrameReader(wire.FROM_HOST, wire.FRAME_MARGIN)
-        self._nodes = OrderedDict[int, _DefinedNode]()  # by `id(node)`
-        self._node_count = 0
-        self._count = 0
         self._reclaimed: set[int] = set()  # reclaimed attempts that the host has not read yet
         self._returning: set[int] = set()  # reclaimed and read, but not yet reported as late
         self._pinged_at: float | None = None  # set while a ping is outstanding
@@ -192,48 +168,19 @@ class HostProcess:
 
     # Messages to the host
 
-    def send(self, message: wire.MemberMessage) -> None:
-        self._out += wire.frame(message)
-        self.flush()
+    def _queue(self, frame: bytes) -> None:
+        self._out += frame
 
     def start(self, attempt: HostedAttempt) -> None:
         """Queue an attempt for the next `flush`. If `wire.start_frame` raises, the attempt is not queued."""
-        assignment = attempt.assignment
-        node = self._define_node(assignment.node, has_state=bool(assignment.state))
-        self._count += 1
         start_deadline = time.monotonic() + ACCEPT_SECONDS
-        data = wire.start_frame(self._count, node.node_id, node.inputs, assignment, start_deadline)
-        attempt.number, attempt.host, attempt.start_deadline, attempt.accepted = (
-            self._count,
-            self,
-            start_deadline,
-            False,
-        )
-        self.attempts[self._count] = attempt
-        self._frames.limit = max(self._frames.limit, assignment.max_inline_bytes + wire.FRAME_MARGIN)
-        self._out += data
-
-    def _define_node(self, node: Node, *, has_state: bool) -> _DefinedNode:
-        """Send a node unless the host has it, evicting the least recently used one if necessary."""
-        if id(node) not in self._nodes:
-            self._node_count += 1
-            defined = _DefinedNode(self._node_count, node, names_read(node, has_state=has_state))
-            self._out += wire.frame(wire.DefineNode(defined.node_id, encode_node(node)))
-            self._nodes[id(node)] = defined
-            if len(self._nodes) > MAX_CACHED_NODES:
-                _, evicted = self._nodes.popitem(last=False)
-                self._out += wire.frame(wire.ForgetNode(evicted.node_id))
-        self._nodes.move_to_end(id(node))
-        return self._nodes[id(node)]
-
-    def cancel(self, attempt: HostedAttempt) -> None:
-        self.send(wire.Cancel(attempt.number))
+        self._queue_start(attempt, start_deadline)
+        attempt.host = self
+        attempt.start_deadline = start_deadline
+        attempt.accepted = False
 
     def lease(self, until_boottime_seconds: float | None) -> None:
         self.send(wire.Lease(until_boottime_seconds))
-
-    def limit_slots(self, count: int | None) -> None:
-        self.send(wire.Limit(count))
 
     def stop(self, grace_ms: int | None) -> None:
         self.send(wire.Stop(grace_ms))
@@ -361,29 +308,10 @@ class HostProcess:
 
     def _handle(self, message: wire.HostMessage) -> None:
         match message:
-            case wire.Settled(number, outcome):
-                attempt = self._attempt(number)
-                outcome = wire.validate_outcome(outcome, attempt.assignment)
-                del self.attempts[number]
-                self._stop_if_retired()
-                self.on_settled(attempt, outcome)
             case wire.Accepted(numbers):
                 self._on_accepted(numbers)
             case wire.Late(numbers):
                 self._on_late(numbers)
-            case wire.Heartbeat(number, text, wall_ms):
-                attempt = self._attempt(number)
-                attempt.progress = ProgressNote(text, wall_ms)
-                self.on_progress(attempt, attempt.progress)
-            case wire.Chunks(number, chunks) if emit := (attempt := self._attempt(number)).assignment.emit:
-                attempt.emitted_bytes = wire.check_chunks(chunks, attempt.emitted_bytes)
-                emit(chunks)
-            case wire.Waiting(number, is_waiting) if (attempt := self._attempt(number)).is_waiting != is_waiting:
-                attempt.is_waiting = is_waiting
-                self.on_waiting(attempt, is_waiting)
-            case wire.CacheRequest(number, key) if look_up := self._attempt(number).assignment.recall:
-                wire.check_cache_key(key)
-                look_up(key, lambda result: self.send(wire.CacheResponse(number, result)))
             case wire.Pong(sequence) if self._pinged_at is not None and sequence == self._pings:
                 self._pinged_at = None
                 self.on_response()
@@ -391,7 +319,11 @@ class HostProcess:
                 self.ready.set()
                 self.on_response()
             case _:
-                raise wire.ProtocolError(f"an unexpected {type(message).__name__} message")
+                self._handle_report(message)
+
+    def _settle(self, attempt: HostedAttempt, outcome: Outcome) -> None:
+        self._stop_if_retired()
+        self.on_settled(attempt, outcome)
 
     def _on_accepted(self, numbers: list[int]) -> None:
         for number in numbers:
@@ -414,11 +346,6 @@ class HostProcess:
             else:
                 raise wire.ProtocolError("an unknown attempt number")
         self._return_attempts(returned)
-
-    def _attempt(self, number: int) -> HostedAttempt:
-        if number not in self.attempts:
-            raise wire.ProtocolError("an unknown attempt number")
-        return self.attempts[number]
 
     async def terminate(self) -> None:
         """Kill the host and its processes, and wait a bounded time for them to exit."""

@@ -115,6 +115,7 @@ class Start(Message, frozen=True):
     flow_caches_functions: bool = False
     run_started_ms: int = 0
     may_emit: bool = False
+    flow: str = ""
 
 
 class Cancel(Message, frozen=True):

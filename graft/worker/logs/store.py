@@ -127,7 +127,10 @@ class RunLogQuota:
 
 
 class StepLog:
-    """A thread-safe writer for one attempt's log. The file is opened on the first write."""
+    """A thread-safe writer for one attempt's log. The file is opened on the first write.
+
+    Without a file, the formatted lines go to `forward`, or are discarded.
+    """
 
     def __init__(
         self,
@@ -139,7 +142,9 @@ class StepLog:
         run: RunLogQuota | None = None,
         wall: Callable[[], float] = time.time,
         key: bytes = b"",
+        forward: Callable[[bytes], None] | None = None,
     ) -> None:
+        self._forward = forward
         self._file, self._run, self._key = file, run, key
         self._encryptor: LogEncryptor | None = None
         self._attempt = attempt
@@ -152,7 +157,7 @@ class StepLog:
         self._streams: dict[tuple[str, str], _Stream] = {}
         self._lock = threading.RLock()  # a finalizer may print during a write
         self._pid = os.getpid()
-        self._closed = file is None
+        self._closed = file is None and forward is None
 
     def write(self, stream: str, data: bytes, source: str = "") -> None:
         """Write output, buffering any incomplete line. `source` distinguishes concurrent writers to a stream."""
@@ -172,6 +177,8 @@ class StepLog:
         """Reset the locks and partial lines, whose owning threads do not exist in a fork."""
         self._pid, self._lock, self._streams = os.getpid(), threading.RLock(), {}
         self._run = self._run and self._run.copy()
+        if self._forward is not None:
+            self._closed = True  # only the parent has the connection
         if self._key:
             self._fd = None  # a shared descriptor would share its file lock
 
@@ -216,6 +223,11 @@ class StepLog:
                 self._append(prefix + body.replace(b"\n", b"\n" + prefix) + b"\n")
 
     def _append(self, data: bytes) -> None:
+        if self._forward is not None and not self._closed:
+            self._forward(data)
+            self._remaining -= len(data)
+            self._closed = self._remaining < 0  # the receiver notes that the log is full
+            return
         if self._closed or not self._open():
             return
         assert self._fd is not None

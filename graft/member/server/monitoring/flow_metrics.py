@@ -53,7 +53,9 @@ QUEUE_SECONDS: Final = Histogram(
 )
 ANOMALIES: Final = Counter("graft_anomalies_total", "Anomalies detected in runs.", (*FLOW, "kind"))
 BLOCKED: Final = Gauge(
-    "graft_steps_blocked", "Steps that are `parked`, `uncertain` or `unplaceable`, or have `no_worker`.", (*FLOW, "reason")
+    "graft_steps_blocked",
+    "Steps that are `parked`, `uncertain` or `unplaceable`, or have `no_worker`.",
+    (*FLOW, "reason"),
 )
 PARKED_RUNS: Final = Gauge("graft_runs_parked", "Runs that their code cannot replay or continue.", FLOW)
 LATE_SECONDS: Final = Gauge("graft_schedule_late_seconds", "How long a scheduled run is overdue or queued.", FLOW)

@@ -1,0 +1,240 @@
+"""The member's side of one worker's stream. Nothing that the worker sends is trusted."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import AsyncIterable
+from contextlib import closing
+from typing import Final
+
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from graft.dispatch.apps.workers import AppAttempt, AppWorkers
+from graft.engine.driver.blob_owners import not_owned
+from graft.engine.driver.environment import AttachedWorker
+from graft.errors import StorageError
+from graft.namespaces import qualify
+from graft.plan.apps import NO_WORKER, slot_kind
+from graft.statuses import FINAL, LOST_MEMBER
+from graft.storage.blobs import BlobDirectory
+from graft.worker import Outcome
+from graft.worker.hosts import app_wire, wire
+from graft.worker.hosts.exchange import AttemptSender
+from graft.worker.logs.store import LogStore, StepLog
+
+log = logging.getLogger("graft.cluster")
+
+FUNCTION_SLOTS: Final = 128  # flow functions per worker, apart from its `max_steps`
+MIN_LEASE_HEARTBEATS: Final = 3
+
+
+class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
+    """An attached worker, whose certificate expires at the Unix time `expires_at`."""
+
+    def __init__(self, pool: AppWorkers, worker: AttachedWorker, expires_at: float) -> None:
+        super().__init__(wire.FrameReader(app_wire.FROM_WORKER, wire.FRAME_MARGIN))
+        self._pool = pool
+        self._host = pool.host
+        self._worker = worker
+        self._expires_at = expires_at
+        self._app = qualify(worker.namespace, worker.app)
+        self.slots = {
+            slot_kind(self._app, worker.release, is_function=False): worker.capacity,
+            slot_kind(self._app, worker.release, is_function=True): FUNCTION_SLOTS,
+        }
+        self.outbox = app_wire.Outbox()
+        self.used_at = -math.inf  # when it was last sent an attempt
+        self.close_reason = ""
+        self._used = Counter[str]()  # slots, by kind
+        self._is_alive = trio.Event()  # set by its first heartbeat
+        self._is_leaving = False
+        self._is_handed_over = False
+        self._has_left = False  # it has said that it started none of the unsettled attempts
+        self._incarnation = self._host.incarnation
+        self._silence = app_wire.Silence()
+        self._scope = trio.CancelScope()
+        self._log_store = LogStore(self._host.environment.log_directory)
+        self._logs: dict[int, StepLog] = {}  # by attempt number
+        self._uploads, self._pieces = trio.open_memory_channel[app_wire.Upload](app_wire.UPLOAD_WINDOW)
+
+    @property
+    def is_available(self) -> bool:
+        return not (self._is_leaving or self.close_reason)
+
+    def free_slots(self, kind: str) -> int:
+        return self.slots[kind] - self._used[kind]
+
+    def describe(self) -> AttachedWorker:
+        return evolve(self._worker, running=len(self.attempts), is_leaving=not self.is_available)
+
+    def start(self, attempt: AppAttempt) -> None:
+        """Send an attempt. If `wire.start_frame` raises, it is not sent."""
+        self._queue_start(attempt, deadline=0.0)
+        self._used[attempt.kind] += 1
+        self.used_at = trio.current_time()
+
+    def close(self, reason: str) -> None:
+        """End the stream. The unsettled attempts are lost."""
+        self.close_reason = self.close_reason or reason
+        self._scope.cancel()
+
+    def _queue(self, frame: bytes) -> None:
+        self.outbox.put(frame)
+
+    # Tasks
+
+    async def run(self, pieces: AsyncIterable[bytes]) -> None:
+        """Serve the worker until the stream ends, then settle the attempts that it has not."""
+        self._send_lease()
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._exchange_heartbeats)
+                nursery.start_soon(self._store_uploads)
+                nursery.start_soon(self._offer_slots)
+                await self._read(pieces)
+        self._pool.remove(self)
+        worker = self._worker
+        name = f"the worker {worker.hostname}:{worker.pid} of {worker.app}"
+        if self.attempts and not self._has_left:
+            log.warning("%s was lost with %d steps: %s", name, len(self.attempts), self.close_reason)
+        if self._has_left:
+            await self._pool.wait_registered()
+        while self.attempts:
+            attempt = self.attempts.pop(next(iter(self.attempts)))
+            if self._has_left:
+                self._settle(attempt, attempt.lost(NO_WORKER, f"{name} left before it started the step"))
+            else:
+                self._settle(attempt, attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}"))
+        self.outbox.close()
+
+    async def _offer_slots(self) -> None:
+        await self._is_alive.wait()
+        self._pool.add(self)
+        await self._pool.wait_registered()
+        self.send(app_wire.Registered())
+
+    async def _read(self, pieces: AsyncIterable[bytes]) -> None:
+        try:
+            async for piece in pieces:
+                self._silence.reset()
+                for message in self._frames.feed(piece):
+                    self._handle(message)
+        except wire.ProtocolError as error:
+            self.close(f"it sent {error}")
+        self.close("its connection closed")
+
+    async def _exchange_heartbeats(self) -> None:
+        while True:
+            await self._silence.wait_heartbeat()
+            if self._silence.seconds >= app_wire.SILENCE_SECONDS:
+                self.close(f"it sent nothing for {app_wire.SILENCE_SECONDS:g} s")
+            elif self._host.incarnation != self._incarnation:
+                self.close(f"{self._host.member} was declared down")
+            elif self._pool.refusal() or time.time() > self._expires_at:
+                self._hand_over()
+            self._send_lease()
+
+    def _send_lease(self) -> None:
+        seconds = min(self._pool.lease_seconds, app_wire.SILENCE_SECONDS)
+        self.send(app_wire.Lease(max(seconds, MIN_LEASE_HEARTBEATS * app_wire.HEARTBEAT_SECONDS)))
+
+    def _hand_over(self) -> None:
+        """Send the worker to another member, and end the stream once its attempts have settled."""
+        if not self._is_handed_over:
+            self._is_handed_over = True
+            self._withdraw()
+            self.send(app_wire.HandOver())
+        if not self.attempts:
+            self.close("it was handed over")
+
+    def _withdraw(self) -> None:
+        self._is_leaving = True
+        self._pool.update_slots()
+
+    # Messages
+
+    def _handle(self, message: app_wire.WorkerMessage) -> None:
+        match message:
+            case app_wire.Alive():
+                self._is_alive.set()
+            case app_wire.Log(number, lines):
+                self._log_of(self._attempt(number)).append_lines(lines)
+            case app_wire.Upload(number):
+                self._attempt(number)
+                try:
+                    self._uploads.send_nowait(message)
+                except trio.WouldBlock:
+                    raise wire.ProtocolError("too many pieces of a file at once") from None
+            case app_wire.Ended(attempts):
+                self._pool.confirm_ended(self._app, attempts)
+            case app_wire.ScratchRuns(runs):
+                self.send(app_wire.FinishedRuns([run for run in runs if self._is_finished(run)]))
+            case app_wire.Leave():
+                self._withdraw()
+            case app_wire.Goodbye():
+                self._has_left = True
+                self.close("it has left")
+            case _:
+                self._handle_report(message)
+
+    def _is_finished(self, number: int) -> bool:
+        state = self._host.engine.state
+        run = state.runs.get(number)
+        # A member that is behind may not know of the run yet.
+        return number < state.meta.next_run and (run is None or run.status in FINAL)
+
+    def _log_of(self, attempt: AppAttempt) -> StepLog:
+        if attempt.number not in self._logs:
+            assignment = attempt.assignment
+            self._logs[attempt.number] = self._log_store.open_writer(
+                assignment.run_id, assignment.path, assignment.attempt, is_restart=assignment.is_restart
+            )
+        return self._logs[attempt.number]
+
+    def _settle(self, attempt: AppAttempt, outcome: Outcome) -> None:
+        self._used[attempt.kind] -= 1
+        if (step_log := self._logs.pop(attempt.number, None)) is not None:
+            step_log.close()
+        unsupplied = outcome.stored_hashes() - attempt.uploaded
+        if foreign := [sha256 for sha256 in unsupplied if not attempt.assignment.may_read(sha256)]:
+            title = not_owned(self._worker.namespace, min(foreign)).message
+            outcome = attempt.failed("executor.rejected", title)
+        elif outcome.lacks:  # the worker has already tried to download it, so starting it again here cannot help
+            outcome = replace(outcome, lacks="")
+        self.on_settled(attempt, outcome)
+
+    # Files
+
+    async def _store_uploads(self) -> None:
+        async for first in self._pieces:
+            await self._store_file(first)
+
+    async def _store_file(self, piece: app_wire.Upload) -> None:
+        """Store the file that starts with `piece`. A failure is reported in the response to its last piece."""
+        blobs = self._host.environment.blobs
+        try:
+            if not isinstance(blobs, BlobDirectory):
+                raise StorageError(f"the member {self._host.member} has no file storage")
+            with closing(await trio.to_thread.run_sync(blobs.create)) as writer:
+                while piece.data:
+                    await trio.to_thread.run_sync(writer.write, piece.data)
+                    piece = await self._next_piece()
+                blob = await trio.to_thread.run_sync(writer.commit, piece.sha256)
+        except StorageError as error:
+            response = app_wire.Stored(error.message)
+        else:
+            response = app_wire.Stored()
+            if piece.number in self.attempts:
+                self.attempts[piece.number].uploaded.add(blob.sha256)
+        while piece.data:
+            piece = await self._next_piece()
+        self.send(response)
+
+    async def _next_piece(self) -> app_wire.Upload:
+        self.send(app_wire.Stored())
+        return await self._pieces.receive()

@@ -1,0 +1,106 @@
+"""The handler of the `Attach` RPC, which registers a worker's release and then serves its stream."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Final, Self
+
+import trio
+
+from graft.dispatch.apps.connection import WorkerConnection
+from graft.dispatch.apps.workers import AppWorkers
+from graft.engine.driver.environment import AttachedWorker
+from graft.errors import NotReady, UsageError, too_old
+from graft.namespaces import qualify
+from graft.plan.apps import APPS_SINCE, check_app_name, check_release
+from graft.safe_text import one_line
+from graft.service.attribution import format_attribution
+from graft.service.grpc_adapter import decode_deploy
+from graft.service.runs import Runs
+from graft.transport.calls import Caller
+from graft.transport.proto import graft_pb2 as pb
+from graft.worker.hosts import app_wire
+
+MAX_STEPS: Final = 100_000  # of one worker
+MAX_HOSTNAME_CHARS: Final = 255
+
+Audit = Callable[[pb.AttachRequest, Caller], AbstractAsyncContextManager[object]]
+
+
+async def attach(
+    workers: AppWorkers,
+    runs: Runs,
+    requests: AsyncIterator[pb.AttachRequest],
+    caller: Caller,
+    audit: Audit = lambda request, caller: nullcontext(),
+) -> AsyncGenerator[pb.AttachReply, None]:
+    """Serve one worker. `audit` records its registration."""
+    offer = pb.AttachRequest()
+    with trio.move_on_after(app_wire.SILENCE_SECONDS):
+        offer = await anext(requests, offer)
+    if reason := workers.refusal():
+        raise NotReady(reason, hint="connect to another member, or try again")
+    async with audit(offer, caller):
+        _check_offer(offer, workers.host.driver.version)
+        await _register(runs, offer, caller)
+
+    worker = AttachedWorker(
+        namespace=caller.namespace,
+        app=offer.name,
+        release=offer.version,
+        hostname=one_line(offer.hostname[:MAX_HOSTNAME_CHARS]),
+        pid=offer.pid,
+        identity=caller.display_name,
+        since=runs.wall_time(),
+        running=0,
+        capacity=offer.max_steps,
+        is_leaving=False,
+    )
+    connection = WorkerConnection(workers, worker, caller.expires_at)
+    # The connection outlives this call, to settle its attempts.
+    workers.nursery.start_soon(connection.run, _Pieces(requests))
+    try:
+        async for piece in connection.outbox:
+            yield pb.AttachReply(frames=piece)  # noqa: ASYNC119 - the transport closes it
+        yield pb.AttachReply(close_reason=connection.close_reason)  # noqa: ASYNC119
+    finally:
+        connection.close("its connection closed")
+
+
+def _check_offer(offer: pb.AttachRequest, cluster_version: int) -> None:
+    if cluster_version < APPS_SINCE:
+        raise too_old(cluster_version, APPS_SINCE)
+    if offer.protocol != app_wire.VERSION:
+        raise UsageError(
+            f"the worker uses version {offer.protocol} of the protocol, but the member uses {app_wire.VERSION}",
+            hint="install the same release of Graft in the app and on the members",
+        )
+    check_app_name(offer.name)
+    check_release(offer.version)
+    if not 1 <= offer.max_steps <= MAX_STEPS:
+        raise UsageError(f"`max_steps` is {offer.max_steps}, but must be between 1 and {MAX_STEPS}")
+
+
+async def _register(runs: Runs, offer: pb.AttachRequest, caller: Caller) -> None:
+    flows = [decode_deploy(flow) for flow in offer.flows]
+    await runs.prepare_namespace(caller.namespace)
+    await runs.deployment_operations.register_release(
+        qualify(caller.namespace, offer.name), offer.version, flows, format_attribution(caller.display_name, "")
+    )
+
+
+class _Pieces:
+    """The bytes in a stream of requests. An error of the transport ends it."""
+
+    def __init__(self, requests: AsyncIterator[pb.AttachRequest]) -> None:
+        self._requests = requests
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        try:
+            return (await anext(self._requests)).frames
+        except Exception:
+            raise StopAsyncIteration from None

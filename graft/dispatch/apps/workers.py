@@ -1,0 +1,289 @@
+"""The stage that sends the attempts of apps to their attached workers, and offers those workers' capacity as slots.
+
+The engine learns of a change in capacity only when the member's next registration is applied. Until then it may assign
+attempts for which there is no worker. Returning them at once would only bring them back, so they wait until the
+registration is up to date.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+from msgspec.structs import replace
+
+from graft.dispatch.stages import Attempt, Stage
+from graft.engine.commands import AttemptId, ConfirmEnded
+from graft.engine.driver.environment import AttachedWorker
+from graft.engine.driver.host import Host
+from graft.engine.driver.observer import MemberObserver
+from graft.errors import Rejected, StorageError
+from graft.ids import StepKey
+from graft.namespaces import namespace_of, qualify
+from graft.plan import ErrorRecord
+from graft.plan.apps import NO_WORKER, slot_kind
+from graft.plan.calls import is_function, needs_coroutine
+from graft.worker import Assignment, Outcome, Settle
+from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts.exchange import SentAttempt
+from graft.worker.workspace import NO_WORKSPACE
+
+if TYPE_CHECKING:
+    from graft.dispatch.apps.connection import WorkerConnection
+
+MAX_COROUTINES: Final = 50_000  # whose workers are remembered
+RETRY_SECONDS: Final = 0.1
+
+
+class AppAttempt(SentAttempt):
+    """An unsettled attempt of an app. `worker` is None while it is queued."""
+
+    def __init__(self, assignment: Assignment, settle: Settle) -> None:
+        super().__init__(assignment, settle)
+        self.kind = kind_of(assignment)
+        self.worker: WorkerConnection | None = None
+        self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied
+
+    def lost(self, type: str, title: str) -> Outcome:
+        return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path, self.assignment.attempt))
+
+    def failed(self, type: str, title: str) -> Outcome:
+        return replace(self.lost(type, title), status="failed")
+
+
+def stored_app(assignment: Assignment) -> str:
+    assert assignment.app is not None, "the attempt does not belong to an app"
+    return qualify(namespace_of(assignment.run_id), assignment.app.app)
+
+
+def kind_of(assignment: Assignment) -> str:
+    """Return the kind of slot that an attempt of an app occupies."""
+    assert assignment.app is not None, "the attempt does not belong to an app"
+    return slot_kind(stored_app(assignment), assignment.app.release, is_function=is_function(assignment.node))
+
+
+class AppWorkers(Stage, MemberObserver):
+    """The workers that are attached to one member. Their tasks run in `nursery`."""
+
+    def __init__(self, host: Host, nursery: trio.Nursery) -> None:
+        self.host = host
+        self.nursery = nursery
+        self._workers: list[WorkerConnection] = []
+        self._attempts: dict[tuple[StepKey, int], AppAttempt] = {}
+        self._queued: dict[str, dict[AppAttempt, None]] = {}  # by kind of slot, the oldest first
+        # The worker that last ran the coroutine of a flow, by run and scope.
+        self._coroutines = OrderedDict[tuple[int, int], "WorkerConnection"]()
+        self._limit: int | None = None
+        self._lease_until = math.inf if host.environment.transport is None else -math.inf
+        self._is_stale = trio.Event()  # the registration has to be checked
+        self._registered = trio.Event()  # set when that check has finished
+        self._trio_token = trio.lowlevel.current_trio_token()
+        host.observers.append(self)
+        host.attached_workers = self.describe
+        nursery.start_soon(self._register_slots)
+
+    def describe(self) -> list[AttachedWorker]:
+        return [worker.describe() for worker in self._workers]
+
+    # The member's condition
+
+    @property
+    def lease_seconds(self) -> float:
+        """The time for which this member may still run attempts."""
+        return self._lease_until - self.host.environment.clock.monotonic()
+
+    def refusal(self) -> str:
+        """Return why workers should use another member, or an empty string."""
+        host = self.host
+        record = host.engine.state.members.get(host.member)
+        if host.attempts.is_stopping:
+            return f"{host.member} is stopping"
+        if not host.attempts.is_serving:
+            return f"{host.member} is starting or stopping"
+        if record is not None and record.standby:
+            return f"{host.member} is a standby, which runs no steps"
+        if record is not None and (record.draining or record.stopping):
+            return f"{host.member} is being drained"
+        if host.orchestrator.is_withdrawn:
+            return f"{host.member} has too little disk space to run steps"
+        if self.lease_seconds <= 0:
+            return f"{host.member} holds no lease and cannot start steps"
+        return ""
+
+    def lease_renewed(self, until: float) -> None:
+        self._lease_until = until
+
+    def lease_lost(self, attempts: int) -> None:
+        for worker in self._workers:
+            worker.close(f"the lease of {self.host.member} has expired")
+
+    # Workers
+
+    def add(self, worker: WorkerConnection) -> None:
+        self._workers.append(worker)
+        worker.on_settled = self._on_settled
+        if self._limit is not None:
+            worker.limit_slots(self._limit)
+        self.update_slots()
+        for kind in worker.slots:
+            self._dispatch(kind)
+
+    def remove(self, worker: WorkerConnection) -> None:
+        if worker not in self._workers:  # its handshake was not completed
+            return
+        self._workers.remove(worker)
+        for flow in [flow for flow, holder in self._coroutines.items() if holder is worker]:
+            del self._coroutines[flow]
+        self.update_slots()
+
+    def update_slots(self) -> None:
+        """Offer the capacity of the workers that accept attempts."""
+        slots = Counter[str]()
+        for worker in self._workers:
+            if worker.is_available:
+                slots.update(worker.slots)
+        self.host.orchestrator.app_slots = tuple(sorted(slots.items()))
+        self._is_stale.set()
+
+    async def wait_registered(self) -> None:
+        """Wait until the engine knows of the current slots."""
+        self._is_stale.set()
+        await self._registered.wait()
+
+    async def _register_slots(self) -> None:
+        host = self.host
+        while True:
+            await self._is_stale.wait()
+            if not host.registration_is_stale and any(self._queued.values()):
+                # The engine believes that there is room. A worker may be about to make some.
+                await trio.sleep(RETRY_SECONDS)
+            while host.registration_is_stale:
+                with suppress(Rejected, StorageError):
+                    await host.submitter.request(host.registration())
+                    if not host.registration_is_stale:
+                        break
+                await trio.sleep(RETRY_SECONDS)
+            self._is_stale = trio.Event()
+            self._registered.set()
+            self._registered = trio.Event()
+            for attempt in [attempt for queue in self._queued.values() for attempt in queue]:
+                self._settle(attempt, attempt.lost(NO_WORKER, "no worker was free to start the step"))
+
+    def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None:
+        """Record that the functions of some `once` attempts do not run."""
+        ids = tuple(AttemptId(*key, token) for key, token in attempts)
+        self.host.submitter.submit(ConfirmEnded(app, ids, **self.host.stamp()))
+
+    # Attempts
+
+    def prepare(self, attempt: Attempt) -> Outcome | None:
+        assignment = attempt.assignment
+        assert assignment.app is not None, "the pipeline sends only the attempts of apps here"
+        if assignment.trial_base is not None and not self._serving(kind_of(assignment)):
+            app, release = assignment.app
+            title = f"no worker of the release {release} of {app} is attached to the member {self.host.member}"
+            hint = "start one, or connect to a member that has one: `graft status` lists them"
+            return Outcome("failed", error=ErrorRecord(NO_WORKER, title, hint, assignment.path))
+        attempt.assignment = replace(assignment, workspace=NO_WORKSPACE)
+        attempt.start = self._start
+        return None
+
+    def _start(self, assignment: Assignment, settle: Settle) -> None:
+        if (assignment.key, assignment.token) in self._attempts:
+            return
+        attempt = AppAttempt(assignment, settle)
+        self._attempts[assignment.key, assignment.token] = attempt
+        if assignment.trial_base is not None:  # the engine has not reserved a slot for it
+            self._send(attempt, self._choose(attempt, self._serving(attempt.kind)))
+            return
+        self._queued.setdefault(attempt.kind, {})[attempt] = None
+        self._dispatch(attempt.kind)
+        if attempt.kind in self._queued:
+            self._is_stale.set()
+
+    def cancel(self, key: StepKey, token: int) -> None:
+        attempt = self._attempts.get((key, token))
+        if attempt is None or attempt.cancelled:
+            return
+        attempt.cancelled = True
+        if attempt.worker is not None:
+            attempt.worker.cancel(attempt)
+            return
+        self._dequeue(attempt)
+        self._soon(self._cancel_unstarted, attempt)
+
+    def _cancel_unstarted(self, attempt: AppAttempt) -> None:
+        assignment = attempt.assignment
+        if assignment.node.effect == "once" and self.host.attempts.is_serving:  # the member may record it as lost
+            self.confirm_ended(stored_app(assignment), [(assignment.key, assignment.token)])
+        self._settle(attempt, Outcome("cancelled"))
+
+    def limit_slots(self, count: int | None) -> None:
+        self._limit = count
+        for worker in self._workers:
+            worker.limit_slots(count)
+
+    def progress(self, run_no: int) -> list[tuple[StepKey, ProgressNote]]:
+        attempts = self._attempts.items()
+        return [(key, attempt.progress) for (key, _), attempt in attempts if key[0] == run_no and attempt.progress]
+
+    def _serving(self, kind: str) -> list[WorkerConnection]:
+        return [worker for worker in self._workers if worker.is_available and kind in worker.slots]
+
+    def _dispatch(self, kind: str) -> None:
+        """Send queued attempts to the workers that have free slots."""
+        while queue := self._queued.get(kind):
+            free = [worker for worker in self._serving(kind) if worker.free_slots(kind) > 0]
+            if not free:
+                return
+            attempt = next(iter(queue))
+            self._dequeue(attempt)
+            self._send(attempt, self._choose(attempt, free))
+
+    def _choose(self, attempt: AppAttempt, workers: Sequence[WorkerConnection]) -> WorkerConnection:
+        """Return the worker that has the attempt's coroutine, or else the least busy one."""
+        run, scope, _ = attempt.assignment.key
+        has_coroutine = needs_coroutine(attempt.assignment.node)
+        worker = self._coroutines.pop((run, scope), None) if has_coroutine else None
+        if worker is None or worker not in workers:
+            worker = min(workers, key=lambda worker: (len(worker.attempts), worker.used_at))
+        if has_coroutine:
+            self._coroutines[run, scope] = worker
+            if len(self._coroutines) > MAX_COROUTINES:
+                self._coroutines.popitem(last=False)
+        return worker
+
+    def _send(self, attempt: AppAttempt, worker: WorkerConnection) -> None:
+        attempt.worker = worker
+        try:
+            worker.start(attempt)
+        except Exception as error:
+            title = f"the inputs cannot be sent to a worker: {error}"
+            self._soon(self._settle, attempt, attempt.failed("expression", title))
+
+    def _dequeue(self, attempt: AppAttempt) -> None:
+        queue = self._queued.get(attempt.kind, {})
+        queue.pop(attempt, None)
+        if not queue:
+            self._queued.pop(attempt.kind, None)
+
+    def _soon(self, function: Callable[..., None], *arguments: object) -> None:
+        """Call a function once the log is no longer being applied."""
+        self._trio_token.run_sync_soon(function, *arguments)
+
+    def _on_settled(self, attempt: AppAttempt, outcome: Outcome) -> None:
+        self._settle(attempt, outcome)
+        self._dispatch(attempt.kind)
+
+    def _settle(self, attempt: AppAttempt, outcome: Outcome) -> None:
+        identity = (attempt.assignment.key, attempt.assignment.token)
+        if self._attempts.get(identity) is not attempt:
+            return
+        del self._attempts[identity]
+        self._dequeue(attempt)
+        if self.host.attempts.is_serving:
+            attempt.settle(attempt.assignment, outcome)

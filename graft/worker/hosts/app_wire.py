@@ -1,0 +1,182 @@
+"""The protocol between a member and the worker of an app: that of `wire`, without a shared disk or clock.
+
+The frames form a byte stream in each direction, which the `Attach` RPC carries in pieces. `Start.deadline` and
+`Start.workspace` are unused. `docs/internals/apps.md` explains the design.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Annotated, Final, Self
+
+import msgspec
+import trio
+from msgspec import Meta
+
+from graft.ids import StepKey
+from graft.worker.hosts import wire
+
+VERSION: Final = 1
+"""The version of the protocol. Any change to a message, including those of `wire`, needs a new one."""
+
+HEARTBEAT_SECONDS: Final = 1.0
+SILENCE_SECONDS: Final = 15.0  # after which either side gives up on the other
+PIECE_BYTES: Final = 256 << 10  # of the stream, in one gRPC message; also of a file or a log, in one frame
+UPLOAD_WINDOW: Final = 8  # pieces that are not acknowledged yet
+MAX_LISTED: Final = 1000  # attempts or runs in one message
+
+_Number = Annotated[int, Meta(ge=-1)]
+_Runs = Annotated[list[_Number], Meta(max_length=MAX_LISTED)]
+
+
+class Lease(wire.Message, frozen=True, tag="RelativeLease"):
+    """The member's heartbeat, and its first message. The worker gives up after `seconds` without any message."""
+
+    seconds: float
+
+
+class Registered(wire.Message, frozen=True):
+    """A notice that the engine knows of the worker's slots."""
+
+
+class HandOver(wire.Message, frozen=True):
+    """A request to attach to another member. This one closes the stream once the running attempts have settled."""
+
+
+class Stored(wire.Message, frozen=True):
+    """The response to each `Upload`."""
+
+    error: str = ""
+
+
+class FinishedRuns(wire.Message, frozen=True):
+    """The response to `ScratchRuns`."""
+
+    runs: _Runs
+
+
+class Alive(wire.Message, frozen=True):
+    """The worker's heartbeat. It gets no attempts before the first, so it can abandon a handshake without loss."""
+
+
+class Log(wire.Message, frozen=True):
+    number: int
+    lines: bytes  # formatted and redacted
+
+
+class Upload(wire.Message, frozen=True):
+    """A piece of a file that an attempt's outcome refers to. An empty one ends the file. Files do not interleave."""
+
+    number: int
+    sha256: str
+    data: Annotated[bytes, Meta(max_length=PIECE_BYTES)]
+
+
+class Ended(wire.Message, frozen=True):
+    """A report that the functions of these `once` attempts, given by key and token, do not run any more."""
+
+    attempts: Annotated[list[tuple[StepKey, int]], Meta(max_length=MAX_LISTED)]
+
+
+class ScratchRuns(wire.Message, frozen=True):
+    """The runs for which the worker has a scratch directory."""
+
+    runs: _Runs
+
+
+class Leave(wire.Message, frozen=True):
+    """A request for no more attempts."""
+
+
+class Goodbye(wire.Message, frozen=True):
+    """The worker's last message. It has settled every attempt that it has started."""
+
+
+MemberMessage = (
+    wire.DefineNode
+    | wire.ForgetNode
+    | wire.Start
+    | wire.Cancel
+    | wire.Limit
+    | wire.CacheResponse
+    | Lease
+    | Registered
+    | HandOver
+    | Stored
+    | FinishedRuns
+)
+WorkerMessage = (
+    wire.Settled
+    | wire.Heartbeat
+    | wire.Chunks
+    | wire.CacheRequest
+    | Alive
+    | Log
+    | Upload
+    | Ended
+    | ScratchRuns
+    | Leave
+    | Goodbye
+)
+
+FROM_MEMBER: msgspec.msgpack.Decoder[MemberMessage] = msgspec.msgpack.Decoder(
+    MemberMessage, dec_hook=lambda _, name: Path(os.fsdecode(name))
+)
+FROM_WORKER: msgspec.msgpack.Decoder[WorkerMessage] = msgspec.msgpack.Decoder(WorkerMessage)
+
+
+class Outbox:
+    """The unsent bytes of one side, and an async iterator of their pieces. Once closed, it accepts no more."""
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+        self._is_closed = False
+        self._reader = trio.lowlevel.ParkingLot()
+
+    @property
+    def size(self) -> int:
+        return len(self._buffer)
+
+    def put(self, frame: bytes) -> None:
+        if not self._is_closed:
+            self._buffer += frame
+            self._reader.unpark()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._reader.unpark()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._buffer:
+            if self._is_closed:
+                raise StopAsyncIteration
+            await self._reader.park()
+        piece = bytes(self._buffer[:PIECE_BYTES])
+        del self._buffer[:PIECE_BYTES]
+        return piece
+
+
+class Silence:
+    """The time for which the other side has sent nothing.
+
+    It counts this side's heartbeats instead of reading a clock, so that its own stall is not blamed on the other.
+    """
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self._has_received = True
+
+    def reset(self) -> None:
+        self.seconds = 0.0
+        self._has_received = True
+
+    async def wait_heartbeat(self) -> None:
+        """Wait until the next heartbeat is due."""
+        self._has_received = False
+        await trio.sleep(HEARTBEAT_SECONDS)
+        if not self._has_received:
+            self.seconds += HEARTBEAT_SECONDS
