@@ -613,7 +613,9 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
     """
     assert step.attempt > 0, f"{step} has no attempt to repeat"
     s.edit(step)
-    step.lost += 1
+    # A `once` step whose worker left comes here after its check, and is as blameless as one that `refund` requeues.
+    if not (step.release and error is not None and error.type == WORKER_LEFT):
+        step.lost += 1
     step.attempt -= 1
     step.child = NONE
     retry = s.retry_of(step)

@@ -299,6 +299,14 @@ def test_a_worker_that_reports_the_end_needs_no_confirmation():
     assert names(shop) == ["pay"]
 
 
+def test_a_once_step_whose_workers_keep_leaving_uses_up_no_limit():
+    shop, _ = paying(check=CHECK)
+    for _ in range(15):
+        shop.end("pay", "lost", WORKER_LEFT)
+        shop.settle(out(shop, "check"), "skipped")
+    assert (shop.step("pay").attempt, shop.step("pay").lost, names(shop)) == (1, 0, ["pay"])
+
+
 def test_an_attempt_that_no_worker_started_is_not_uncertain():
     shop, _ = paying()
     shop.end("pay", "lost", NO_WORKER)
