@@ -9,11 +9,12 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from graft.engine import uncertainty
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
-from graft.engine.operations import answers, key_choice
-from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step
+from graft.engine.operations import answers, key_choice, releases
+from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step, attempt_marker
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.placement import choose, pick
@@ -23,6 +24,7 @@ from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
+from graft.plan.apps import release_key, release_of, split_slot_kind
 from graft.statuses import BETWEEN_ITERATIONS, FINAL, SIGNAL
 
 
@@ -388,6 +390,46 @@ def only_old_histories_expire(s: State) -> None:
         assert not run.old_histories or s.meta.rules >= 10, f"{run} has recorded a history that older members lack"
 
 
+def releases_match_slots(s: State) -> None:
+    """Check that a release has workers exactly if a member that can run steps advertises its slots."""
+    serving = (member for member in s.members.values() if member.live and not member.standby)
+    served = {split_slot_kind(kind) for member in serving for kind, count in member.slots if count}
+    for name, release in s.releases.items():
+        assert name == release_key(release.app, release.release), f"{release} has the wrong name"
+        assert release.app in s.apps, f"{release} belongs to no app"
+        assert release.has_workers == ((release.app, release.release) in served), f"{release} does not match the slots"
+
+
+def apps_have_a_current_release(s: State) -> None:
+    """Check that the current release owns an app's deployments, and that a timer will replace it if it is vacant."""
+    for app in s.apps.values():
+        current = s.releases.get(release_key(app.name, app.current))
+        assert current is not None, f"{app} has forgotten its current release"
+        assert bool(app.vacant_since) != current.has_workers, f"the vacancy of {app} does not match {current}"
+        if s.successor_of(app) is not None:
+            assert (app.replaced_at, 0, 0, NONE) in s.wakes, f"{app} has no timer"
+    for deployment in s.deployments.values():
+        if (owner := release_of(deployment.name, deployment.current.base)) is not None:
+            assert owner.release == s.apps[owner.app].current, f"{deployment} is not that of the current release"
+
+
+def app_runs_follow_their_releases(s: State) -> None:
+    """Check that an attempt on a worker is marked as one, and that no run waits although it could move."""
+    for step in _live(s):
+        run = s.run_of(step)
+        if step.member:
+            assert bool(step.release) == bool(s.release_name(run)), f"the release of {step} does not match {run}"
+        if step.member and step.release and s.node_of(step).effect == "once":
+            markers = (attempt_marker(step.run, step.scope, step.ordinal, step.token), uncertainty.ENDED_ON_WORKER)
+            assert step.orphan in markers, f"{step} could be repeated while it is still running"
+        if s.is_stranded(step):
+            assert not releases.may_follow(s, run), f"{step} is stranded, and the current release could run it"
+        if releases.awaits_release(s, step) and (own := release_of(run.name, run.base)) is not None:
+            for release in s.releases_of(own.app):
+                is_untried = release.has_workers and release.release != own.release and release.offered > run.moved
+                assert not is_untried, f"{step} is parked, and has not been tried on {release}"
+
+
 INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     scopes_count_their_live_steps,
     runs_end_with_their_root,
@@ -414,4 +456,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     runs_use_their_latest_plan,
     journals_match_histories,
     only_old_histories_expire,
+    releases_match_slots,
+    apps_have_a_current_release,
+    app_runs_follow_their_releases,
 )

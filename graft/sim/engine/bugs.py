@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from graft.sim.engine.apps.faults import draw_app
 from graft.sim.engine.harness import read_plan
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import draw
@@ -93,12 +94,67 @@ BUGS: Final[tuple[Bug, ...]] = (
 )
 
 
+APP_BUGS: Final[tuple[Bug, ...]] = (
+    _bug(
+        "31",
+        "a worker counts as stopped when its member is lost",
+        "steps:_may_still_run",
+        "command.error is None or ",
+        "command.error is not None and ",
+    ),
+    _bug(
+        "32",
+        "an undo does not wait for a lost worker",
+        "uncertainty:hold_undo",
+        "if member is None:",
+        "if member in (None, WORKER):",
+    ),
+    _bug(
+        "33",
+        "a check that started before the worker's confirmation counts",
+        "uncertainty:release",
+        " and not s.steps[run, step.child, 0].member:",
+        ":",
+    ),
+    _bug(
+        "34",
+        "a leaving worker uses up a retry",
+        "steps:refund",
+        "step.attempt -= 1",
+        "pass",
+    ),
+    _bug(
+        "35",
+        "a release that reconnects becomes current",
+        "registries.apps:register",
+        "if is_new:",
+        "if True:",
+    ),
+    _bug(
+        "36",
+        "a rollback leaves runs parked",
+        "operations.releases:_untried_release",
+        "release.offered > run.moved",
+        "release.offered > run.moved and release.registered_at >= run.started_wall",
+    ),
+    _bug(
+        "37",
+        "a confirmation that precedes the loss is dropped",
+        "uncertainty:confirm_ended",
+        "step.orphan == marker and ",
+        "step.orphan == marker and not step.member and ",
+    ),
+)
+"""The bugs that only the trials of an app can find."""
+
+
 def find_bug(bug: Bug, first: int, limit: int) -> tuple[int, str]:
     """Return the number of seeds needed to find a bug and the check that caught it, or `(0, "")`."""
+    draw_trial = draw_app if bug in APP_BUGS else draw
     read_plan.cache_clear()
     with planted(bug):
         for count in range(limit):
-            result = run_trial(draw(first + count))
+            result = run_trial(draw_trial(first + count))
             if result.rule:
                 read_plan.cache_clear()
                 return count + 1, result.rule

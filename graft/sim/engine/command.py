@@ -13,7 +13,8 @@ import attrs
 from attrs import evolve
 
 from graft.plan import Block, Node
-from graft.sim.engine.bugs import BUGS, find_bug
+from graft.sim.engine.apps.faults import draw_app
+from graft.sim.engine.bugs import APP_BUGS, BUGS, find_bug
 from graft.sim.engine.regions import draw_regional
 from graft.sim.engine.runner import TrialResult, run_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, draw_with_placement, loads
@@ -26,7 +27,7 @@ MIN_SEEDS_FOR_COVERAGE = 2_000
 PLACEMENT_INTERVAL = 4
 """The default sweep also runs the placement trial of one seed in this many."""
 
-DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement}
+DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement, "--apps": draw_app}
 """The variants of a seed's trial, by the option that selects them."""
 
 
@@ -94,7 +95,11 @@ def _with(record: Any, name: str, value: Any) -> Any:
 def main(args: list[str]) -> int:
     parser = make_parser("python -m graft.sim --engine", "Simulate the workflow engine.", seeds="0:500")
     variants = parser.add_mutually_exclusive_group()
-    for flag, added in (("--regions", "region losses and failovers"), ("--placement", "affinity rules or prices")):
+    for flag, added in (
+        ("--regions", "region losses and failovers"),
+        ("--placement", "affinity rules or prices"),
+        ("--apps", "an app's workers and releases"),
+    ):
         text = f"add {added} to each seed"
         variants.add_argument(flag, dest="variant", action="store_const", const=flag, default="", help=text)
     options = parser.parse_args(args)
@@ -148,7 +153,7 @@ def _replay(text: str, *, shrink: bool, variant: str) -> int:
 def _bugs(limit: int) -> int:
     print("| bug | | seeds | detected by |\n| --- | --- | ---: | --- |", flush=True)
     is_complete = True
-    for bug in BUGS:
+    for bug in BUGS + APP_BUGS:
         seeds, rule = find_bug(bug, 1_000_000, limit)
         is_complete &= bool(seeds)
         print(f"| {bug.name} | {bug.title} | {seeds or f'> {limit}'} | {rule.partition(':')[0]} |", flush=True)

@@ -12,6 +12,7 @@ from graft.engine.records import NONE, Scope
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
+from graft.plan.apps import NO_WORKER
 from graft.statuses import FINALLY_FAILED
 
 Position = tuple[int, ...]  # the run and the ordinals from the root, stable across generations
@@ -27,7 +28,7 @@ class EffectModel:
 
     def begin(self, state: State, key: StepKey) -> None:
         node, position = state.node_of(state.steps[key]), self._position(state, key)
-        if _role(state, key) == "body" and node.effect == "once":
+        if role_of(state, key) == "body" and node.effect == "once":
             previous = self.uncompensated.get(position)  # a different node may have been added at this position
             assert previous is None or previous.effect != "once", f"the `once` step {node.name} runs again"
         scope = state.scopes[key[:2]]
@@ -56,10 +57,10 @@ class EffectModel:
     def settle(
         self, state: State, key: StepKey, status: str, error: ErrorRecord | None, value: bytes | None = None
     ) -> None:
-        if error is not None and error.type == "shortage":
+        if error is not None and error.type in ("shortage", NO_WORKER):
             return  # it never started
         scope = state.scopes[key[:2]]
-        match _role(state, key):
+        match role_of(state, key):
             case "check" if status == "skipped" or value == b"false" or (error is not None and error.type in ABSENT):
                 self.forget(self._position(state, (scope.run, scope.parent_scope, scope.parent_ordinal)))
             case "undo" if status in ("succeeded", "skipped"):
@@ -116,5 +117,5 @@ def _is_final(state: State, key: StepKey) -> bool:
     return False
 
 
-def _role(state: State, key: StepKey) -> Any:
+def role_of(state: State, key: StepKey) -> Any:
     return state.graph_of(state.scopes[key[:2]]).role

@@ -45,6 +45,7 @@ from graft.engine.commands import (
 from graft.engine.effects import StartAttempt
 from graft.engine.engine import HASH_KEY
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
+from graft.engine.journal import Journal, read_rows, template_graph
 from graft.engine.records import (
     ADDED,
     ARTIFACTS,
@@ -64,6 +65,7 @@ from graft.engine.records import (
     row_hash,
     run_key,
     scope_key,
+    template_key,
     value_key,
 )
 from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
@@ -79,7 +81,7 @@ from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
 from graft.plan.records import AffinityRule
 from graft.plan.state import apply_reducers
 from graft.sim.engine.effects import EffectModel
-from graft.statuses import APPROVAL, FINAL
+from graft.statuses import APPROVAL, FINAL, ORPHAN_STOPPED
 
 Stored = dict[tuple[str, bytes], bytes]
 
@@ -318,7 +320,9 @@ class EngineHarness:
                     expected[run.no, event] += 1
                 step = state.steps.get((run.no, scope, ordinal))
                 if step is not None and (status, reason) == (step.status, step.reason) and not state.is_open(step):
-                    needs_operator = status == "uncertain" or reason.startswith(APPROVAL)
+                    # A step whose orphan has stopped was uncertain already.
+                    is_newly_uncertain = status == "uncertain" and reason != ORPHAN_STOPPED
+                    needs_operator = is_newly_uncertain or reason.startswith(APPROVAL)
                     waits[run.no, "waiting"] += needs_operator and "waiting" in state.plans[run.plan].hooks
         actual = {key: count for key, count in called.items() if key[1] not in ("waiting", "anomaly")}
         assert actual == expected, f"expected hooks {expected}, got {actual}"
@@ -328,7 +332,8 @@ class EngineHarness:
         """Check that the last event of each step and run matches its record."""
         state = self.engine.state
         for key, step in state.steps.items():
-            if step.status != "pending":
+            # The routine activations of an async flow's function are left out of the history.
+            if step.status != "pending" and not step.is_resumed:
                 reported, reason, attempt = self.last_events[key]
                 assert reported == step.status, f"{step} was reported as {reported}"
                 if step.status not in FINAL and not state.is_stranded(step):
@@ -346,23 +351,31 @@ class EngineHarness:
     def _check_limits(self, started: list[StepKey]) -> None:
         """Check concurrency limits against an independent count of the running attempts."""
         state = self.engine.state
-        kinds = [state.node_of(state.steps[key]).kind for key in self.attempts]
+        # The steps of an app occupy its workers, so only schedules and pools limit them here.
+        on_members = {key: attempt for key, attempt in self.attempts.items() if not state.steps[key].release}
+        self._check_slots([key for key in started if key in on_members], on_members)
+        self._check_machines([key for key in started if key in on_members], on_members)
+        self._check_shared_limits(started)
+
+    def _check_slots(self, started: list[StepKey], attempts: dict[StepKey, StartAttempt]) -> None:
+        state = self.engine.state
+        kinds = [state.node_of(state.steps[key]).kind for key in attempts]
         config = state.meta.config or ClusterConfig()
-        assert not config.total or len(kinds) <= config.total, f"{len(kinds)} attempts at once in the cluster"
+        assert not (started and config.total) or len(kinds) <= config.total, f"{len(kinds)} attempts in the cluster"
         for kind in {state.node_of(state.steps[key]).kind for key in started}:  # lowering a limit does not preempt
             limit = dict(config.kinds).get(kind, config.default_kind)
             assert not limit or kinds.count(kind) <= limit, f"{kinds.count(kind)} {kind} attempts in the cluster"
         for member in {self.attempts[key].member for key in started}:
             limits = dict(state.members[member].slots)
             member_kinds = [
-                state.node_of(state.steps[key]).kind
-                for key, attempt in self.attempts.items()
-                if attempt.member == member
+                state.node_of(state.steps[key]).kind for key, attempt in attempts.items() if attempt.member == member
             ]
             for kind in {*member_kinds, TOTAL} & limits.keys():
                 count = len(member_kinds) if kind == TOTAL else member_kinds.count(kind)
                 assert count <= limits[kind], f"{count} attempts of {kind} on {member}"
-        self._check_machines(started)
+
+    def _check_shared_limits(self, started: list[StepKey]) -> None:
+        state = self.engine.state
         scheduled = Counter(
             state.runs[no].schedule for no in {key[0] for key in self.attempts} if state.runs[no].schedule_lock
         )
@@ -375,15 +388,15 @@ class EngineHarness:
                 pool = state.pools.get(name)
                 assert pool is None or not pool.limit or used[name] <= pool.limit, f"{used[name]} of {name} are used"
 
-    def _check_machines(self, started: list[StepKey]) -> None:
+    def _check_machines(self, started: list[StepKey], attempts: dict[StepKey, StartAttempt]) -> None:
         """Check that the new attempts do not overcommit their members' resources."""
         state = self.engine.state
-        needs = {key: dict(state.node_of(state.steps[key]).resources) for key in self.attempts}
+        needs = {key: dict(state.node_of(state.steps[key]).resources) for key in attempts}
         for key in started:
             member = self.attempts[key].member
             capacities = dict(state.members[member].resources)
             for name in needs[key]:
-                taken = sum(needs[other].get(name, 0) for other, out in self.attempts.items() if out.member == member)
+                taken = sum(needs[other].get(name, 0) for other, out in attempts.items() if out.member == member)
                 assert taken <= capacities.get(name, 0), f"{member} is overcommitted: {taken} of {name} in use"
 
     def _check_needs(self, started: list[StepKey]) -> None:
@@ -698,9 +711,17 @@ def load(stored: dict[tuple[str, bytes], bytes], applied: int, *, final: bool = 
 
 
 def load_added(engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None:
-    """Load the dynamically added plans of the loaded scopes."""
+    """Load the dynamically added plans, the templates and the journals of the loaded scopes."""
     for scope in engine.state.scopes.values():
-        if scope.added and scope.no not in engine.state.added.get(scope.run, {}):
+        if scope.history is not None and scope.no not in engine.state.journals.get(scope.run, {}):
+            empty = Journal(scope.history.first)
+            journal = read_rows(empty, lambda key: stored["values", key], scope.run, scope.no, scope.history)
+            engine.load_journal(scope, journal)
+        if scope.no in engine.state.added.get(scope.run, {}):
+            continue
+        if scope.template:
+            engine.load_added(scope, template_graph(stored["values", template_key(scope.run, scope.template)]))
+        elif scope.added:
             engine.load_added(scope, read_added(stored["values", value_key(scope.run, scope.no, NONE, ADDED)]))
 
 

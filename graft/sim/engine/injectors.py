@@ -24,6 +24,7 @@ from graft.engine.commands import (
 from graft.engine.records import NONE, decode_record, run_key
 from graft.ids import StepKey
 from graft.plan import DeclaredPool, Plan, decode, encode
+from graft.plan.calls import is_function
 from graft.plan.deployment import DeclaredSchedule
 from graft.plan.migration import as_written
 from graft.plan.placement import anchor_names
@@ -216,7 +217,9 @@ def resolve(world: EngineWorld, rng: SplitMix) -> None:
 def resolve_step(world: EngineWorld, key: StepKey, had_effect: bool) -> None:
     state = world.engine.state
     step = state.steps.get(key)
-    if step is not None and (step.status == "uncertain" or state.is_parked(step)) and not state.is_open(step):
+    if step is None or state.is_open(step) or is_function(state.node_of(step)):
+        return
+    if step.status == "uncertain" or state.is_parked(step):
         assert world.resolve(key, had_effect).refused is None
 
 

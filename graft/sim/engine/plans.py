@@ -90,6 +90,13 @@ def draw_added(rng: SplitMix) -> Plan:
     return Plan("p", tuple(generator.blocks))
 
 
+def draw_calls(rng: SplitMix) -> list[Node]:
+    """Draw the tasks that an async flow calls. Many are `once`, with a check and an undo."""
+    generator = _PlanGenerator(rng, frozenset(FEATURES) - {"expands"})
+    generator.rates |= {feature: rng.choice((300, 600, 900)) for feature in ("once", "check", "undo")}
+    return [generator.call(f"c{number}") for number in range(rng.between(1, 7))]
+
+
 def change_plan(plan: Plan, rng: SplitMix) -> Plan:
     """Return a new version of a plan with some nodes changed, added or removed."""
     return evolve(plan, blocks=tuple(_changed(block, rng) if rng.chance(600) else block for block in plan.blocks))
@@ -141,6 +148,9 @@ class _PlanGenerator:
 
     def add_group(self) -> None:
         self._block("group", "p", 1)
+
+    def call(self, name: str) -> Node:
+        return Node(name, PythonAction(f"m:{name}", role="call"), **self._task_options(is_final=False))
 
     def share_state(self) -> None:
         """Add state fields to some flows."""

@@ -5,16 +5,19 @@ from __future__ import annotations
 import math
 import traceback
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from typing import Final
 
 from attrs import Factory, frozen
 from msgspec.structs import replace
 
-from graft.engine import Applied, Engine, Happened, StartAttempt, items
+from graft.engine import Applied, Engine, Happened, StartAttempt, items, records
 from graft.engine.commands import AnnounceLeader, AttemptSettled, Command, RegisterMember, decode_command
 from graft.engine.records import HOUR_MS, MILLIONTHS, NONE, Step
 from graft.ids import StepKey
 from graft.sim.engine import regions
+from graft.sim.engine.apps import faults as app_faults
+from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
 from graft.sim.engine.reference_model import FlatFlow
@@ -123,6 +126,8 @@ class TrialResult:
 
 
 def _make_world(trial: Trial) -> EngineWorld:
+    if trial.is_app:
+        return AppWorld(trial)
     if any(fault.kind in regions.INJECTORS for fault in trial.faults):
         return regions.RegionWorld(trial, _start)
     return RankingWorld(trial) if trial.is_ranked else EngineWorld(trial)
@@ -131,8 +136,9 @@ def _make_world(trial: Trial) -> EngineWorld:
 def run_trial(trial: Trial) -> TrialResult:
     world = _make_world(trial)
     rule = text = ""
+    batch = stream(trial.seed, "batch").choice(BATCHES)
     try:
-        with patched([(items, "BATCH", stream(trial.seed, "batch").choice(BATCHES))]):
+        with patched([(items, "BATCH", batch), (records, "VACANCY_MS", vacancy_ms(trial))]):
             run_world(world)
             check_replay(world)
     except Exception as error:
@@ -149,8 +155,14 @@ def _failure_key(error: Exception) -> str:
 def _start(world: EngineWorld) -> None:
     trial = world.trial
     world.register("a", labels=(("gpu", "a100"), ("zone", "eu")))
+    if isinstance(world, AppWorld):
+        app_faults.set_up(world)
     for fault in trial.faults:
-        injector = regions.RegionWorld.inject if fault.kind in regions.INJECTORS else inject
+        injector: Callable[..., None] = inject
+        if trial.is_app:
+            injector = app_faults.inject
+        elif fault.kind in regions.INJECTORS:
+            injector = regions.RegionWorld.inject
         world.call_later(fault.delay_us // 1000, injector, world, fault)
     start_run(world, trial.plan, "r", key_of(trial.plan.root.concurrency, stream(trial.seed, "key")))
 
@@ -162,10 +174,14 @@ def run_world(world: EngineWorld) -> None:
     _run_until_idle(world)
     if trial.is_flat:
         check_rules(world)
-    elif trial.faults or trial.noise:
+    elif trial.faults or trial.noise or trial.is_app:
         heal(world)
+        if isinstance(world, AppWorld):
+            app_faults.heal(world)
         _run_until_idle(world)
     for _ in range(ROUNDS):
+        if isinstance(world, AppWorld):
+            app_faults.check_progress(world)
         if not answer_all(world):
             break
         _run_until_idle(world)

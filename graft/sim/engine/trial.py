@@ -54,7 +54,7 @@ class Trial:
     """An engine test case.
 
     `noise` is the per mille rate of unusual attempt outcomes. A flat trial has no faults, and is compared with the
-    reference model. In a ranked trial, members have regions and prices.
+    reference model. In a ranked trial, members have regions and prices. With `is_app`, the flow belongs to an app.
     """
 
     seed: int
@@ -64,11 +64,12 @@ class Trial:
     noise: int = 0
     is_flat: bool = False
     is_ranked: bool = False
+    is_app: bool = False
 
     def dumps(self) -> str:
         faults = [[fault.delay_us // 1000, fault.kind, fault.seed] for fault in self.faults]
         fields = {"seed": self.seed, "slots": self.slots, "noise": self.noise, "troubles": faults}
-        fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked}
+        fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked, "is_app": self.is_app}
         return json.dumps(fields | {"plan": json.loads(encode(self.plan))}, separators=(",", ":"))
 
 

@@ -1,0 +1,100 @@
+"""Scripted async flows, whose activations are computed from a list of calls instead of a coroutine.
+
+A script is a sequence of stages. The function starts all the calls of a stage, waits for all of them, and then raises
+if one was unsuccessful. Like a real function on a new worker, it replays its whole journal in every activation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+from attrs import evolve, frozen
+from msgspec.structs import replace
+
+from graft.engine.journal import Journal
+from graft.engine.records import digest
+from graft.plan import Block, ErrorRecord, Node, Plan, encode
+from graft.plan.actions import PythonAction
+from graft.plan.calls import EVENTS, FUNCTION_NAME, Activation, Call, NewCall
+from graft.sim.engine.plans import POOLS, draw_calls
+from graft.sim.rng import SplitMix
+from graft.statuses import SUSPENDED
+
+
+@frozen
+class Stage:
+    """Concurrent calls with unique names. If `is_optional`, the function catches their errors."""
+
+    calls: tuple[Node, ...]
+    is_optional: bool
+
+
+class Report(NamedTuple):
+    """The outcome of an activation."""
+
+    status: str
+    activation: Activation
+    error: ErrorRecord | None = None
+
+
+def draw_script(rng: SplitMix) -> tuple[Stage, ...]:
+    calls = draw_calls(rng)
+    stages = []
+    while calls:
+        count = rng.between(1, 3)
+        stages.append(Stage(tuple(calls[:count]), is_optional=rng.chance(300)))
+        del calls[:count]
+    return tuple(stages)
+
+
+def as_async(plan: Plan) -> Plan:
+    """Replace the steps of a plan with a function, and keep its hooks, timeout and concurrency."""
+    function = Node(FUNCTION_NAME, PythonAction("m:flow", role="flow"))
+    return evolve(plan, blocks=(evolve(plan.root, nodes=(function,), finals=(), state=()),))
+
+
+def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succeeded: Callable[[int], bool]) -> Report:
+    """Replay a journal, and return what the function does next. `has_succeeded` takes the ordinal of a call."""
+    ordinals = {journal.calls[ordinal].call.name: ordinal for ordinal in journal.order()}
+    events = list(enumerate((entry for entry in journal.entries if entry.kind in EVENTS), start=1))
+    finished_at = {event.ordinal: position for position, event in events if event.kind == "finish"}
+    stopped_at = next((position for position, event in events if event.kind == "stop"), 0)
+    activation = Activation(epoch, consumed=len(journal.entries), seen=journal.events, seed=1)
+
+    position = 1
+    for stage in script:
+        recorded = [ordinals[node.name] for node in stage.calls if node.name in ordinals]
+        missing = [node for node in stage.calls if node.name not in ordinals]
+        running = [ordinal for ordinal in recorded if ordinal not in finished_at]
+        if stopped_at and running:
+            cancelled = {entry.ordinal for entry in journal.entries if entry.kind == "cancel"}
+            cancels = tuple((ordinal, stopped_at) for ordinal in running if ordinal not in cancelled)
+            return Report(SUSPENDED, replace(activation, cancels=cancels))
+        if stopped_at and missing:
+            break
+        if missing or running:
+            return Report(SUSPENDED, _with_calls(activation, missing, position))
+
+        position = max(finished_at[ordinal] for ordinal in recorded)
+        if 0 < stopped_at < position:
+            break
+        failures = [finished_at[ordinal] for ordinal in recorded if not has_succeeded(ordinal)]
+        if failures and not stage.is_optional:
+            activation = replace(activation, failed_at=min(failures))
+            return Report("failed", activation, ErrorRecord("python.E", "a call was unsuccessful"))
+    else:
+        return Report("succeeded", activation)
+    return Report("cancelled", activation)
+
+
+def _with_calls(activation: Activation, nodes: list[Node], position: int) -> Activation:
+    templates = {}
+    calls = []
+    for node in nodes:
+        template = encode(Plan("p", (Block("flow", "p", (node,), resources=POOLS),)))
+        number = digest(template) >> 2
+        templates[number] = msgspec.Raw(template)
+        calls.append(NewCall(Call(node.name, digest=0, template=number, cause=position, unwinds=0)))
+    return replace(activation, templates=templates, calls=tuple(calls))
