@@ -31,6 +31,7 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.worker.assignment import Assignment, Outcome, without_files
 from graft.worker.hosts import app_wire, wire
 from graft.worker.hosts.exchange import AttemptReceiver
+from graft.worker.logs.store import StepLog
 from graft.worker.worker import Worker
 
 MAX_UNSENT_LOG_BYTES: Final = 32 << 20  # while more than this is waiting to be sent, log lines are discarded
@@ -48,6 +49,7 @@ class ReceivedAttempt:
     large_values: Iterable[str]  # those of them that are values
     started_at: float  # Unix time
     lines: deque[bytes] = Factory(deque)  # its unsent log, which any thread may append to
+    is_discarding_lines: bool = False
     downloading: trio.CancelScope = Factory(trio.CancelScope)
     is_stopping: bool = False  # it was cancelled, for whatever reason
     is_cancelled: bool = False  # by the member
@@ -316,9 +318,19 @@ class Session:
 
     def _send_log(self, attempt: ReceivedAttempt) -> None:
         lines = b"".join([attempt.lines.popleft() for _ in range(len(attempt.lines))])
-        if attempt.number in self._attempts and self._outbox.size < MAX_UNSENT_LOG_BYTES:
-            for offset in range(0, len(lines), app_wire.PIECE_BYTES):
-                self.send(app_wire.Log(attempt.number, lines[offset : offset + app_wire.PIECE_BYTES]))
+        if not lines or attempt.number not in self._attempts:
+            return
+        was_discarding = attempt.is_discarding_lines
+        attempt.is_discarding_lines = self._outbox.size >= MAX_UNSENT_LOG_BYTES
+        if not attempt.is_discarding_lines:
+            self._send_lines(attempt, lines)
+        elif not was_discarding:
+            log = StepLog(None, attempt.assignment.attempt, forward=partial(self._send_lines, attempt))
+            log.note("some output was discarded, because the connection to the member is too slow for it")
+
+    def _send_lines(self, attempt: ReceivedAttempt, lines: bytes) -> None:
+        for offset in range(0, len(lines), app_wire.PIECE_BYTES):
+            self.send(app_wire.Log(attempt.number, lines[offset : offset + app_wire.PIECE_BYTES]))
 
     # Files
 

@@ -111,6 +111,8 @@ def requests_for(method, values):
         return [
             pb.ActRequest(act=operation, **pick(attrs.fields_dict(record))) for operation, record in OPERATIONS.items()
         ]
+    if method.name == "Attach":  # it would stay attached; `tests/apps/test_attach.py` covers its namespace
+        return [method.request()]
     if method.name == "RemoveSchedules":
         return [method.request(schedules=[values["schedule"]])]
     if method.name in CREATING:

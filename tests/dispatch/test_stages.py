@@ -43,7 +43,7 @@ class Rig:
         settle(assignment, Outcome("succeeded"))
 
     def submit(self, token):
-        assignment = SimpleNamespace(key=(1, 0, 0), token=token)
+        assignment = SimpleNamespace(key=(1, 0, 0), token=token, app=None)
         self.pipeline.start(assignment, lambda _, outcome: self.settled.update({token: outcome.status}))
 
 
