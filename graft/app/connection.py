@@ -2,7 +2,7 @@
 
 One process owns a data directory at a time, and others call it through its socket. If the owner exits, a waiting caller
 takes over and repeats its requests, which must therefore be idempotent. Before it exits, an owner waits for the runs
-that other processes submitted, and for a limited time for hooks.
+that other processes submitted, for a limited time for hooks, and for the steps that the workers of apps are running.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ Notify = Callable[[str], None]
 """A callback that shows a status message or a warning to the user."""
 
 
-class _OwnerService(LocalService):
+class OwnerService(LocalService):
     """The service of a process that owns the data directory. It binds runs to this process's environment."""
 
     def __init__(self, engine: Embedded, location: Location, caller: CallerEnvironment, notify: Notify) -> None:
@@ -87,6 +87,10 @@ class _OwnerService(LocalService):
         assert engine.environments is not None, "the engine was opened with the caller's environment"
         self._host, self._environments, self._caller = engine.host, engine.environments, caller
         self._checks = EnvironmentChecks(self, location, caller, notify)
+
+    def has_app_steps(self) -> bool:
+        """Return whether the worker of an app is running a step for this process."""
+        return any(worker.running for worker in self._host.attached_workers())
 
     async def start_run(self, start: Start, plan_hash: str | None = None) -> str:
         if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
@@ -164,11 +168,13 @@ async def with_service(
                 # A default, because a run's first step may block the event loop before `body` sets its own.
                 interrupts.exit_text = f"stopped; run `graft resume{location.flags}` to continue\n"
                 opened_at = engine.host.engine.state.meta.clock
-                service = _OwnerService(engine, location, caller, notify)
+                service = OwnerService(engine, location, caller, notify)
                 code = await body(service)
                 if code != exit_codes.INTERRUPTED:
                     await _wait_until_idle(engine, calls, interrupts, notify)
                     await _report_recent_hooks(service, opened_at, notify)
+                if interrupts.count < 2:  # A second Ctrl-C exits at once.
+                    await hand_over_workers(engine, interrupts, notify)
                 return code
         except StoreHeld as error:
             held = error
@@ -253,6 +259,21 @@ async def _wait_for_other_runs(engine: Embedded, calls: SocketCalls, interrupts:
                 notify(f"waiting for other runs in this process: {names} (Ctrl-C leaves them to `graft resume`)")
             await trio.sleep(POLL_SECONDS)
         await trio.sleep(LINGER_SECONDS)
+
+
+async def hand_over_workers(engine: Embedded, interrupts: Interrupts, notify: Notify) -> None:
+    """Let the workers of apps finish their steps, and give them no more. They start a daemon once this has exited."""
+    engine.apps.hand_over()
+    if not engine.apps.describe():
+        return
+    notice_at = trio.current_time() + HOOK_NOTICE_SECONDS
+    with trio.CancelScope() as scope:
+        _cancel_on_interrupt(scope, interrupts)
+        while busy := sorted({worker.app for worker in engine.apps.describe() if worker.running}):
+            if trio.current_time() > notice_at:
+                notice_at = math.inf
+                notify(f"waiting for the running steps of the app {', '.join(busy)} (Ctrl-C restarts them instead)")
+            await trio.sleep(POLL_SECONDS)
 
 
 async def _wait_for_hooks(engine: Embedded, interrupts: Interrupts, notify: Notify, consequence: str) -> None:

@@ -1,6 +1,7 @@
-"""The background process that `graft COMMAND --detach` starts: `python -m graft.app.daemon DIRECTORY LOCK COMMAND`.
+"""The background process that `graft COMMAND --detach`, or the worker of an app, starts.
 
-LOCK is an inherited file descriptor whose lock prevents other commands from spawning a second daemon during start-up.
+Its command line is `python -m graft.app.daemon DIRECTORY LOCK COMMAND`. LOCK is an inherited file descriptor whose lock
+prevents other commands from spawning a second daemon during start-up.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 import trio
 
 from graft.api import exit_codes
-from graft.app.connection import POLL_SECONDS, open_as_owner, run_in_loop
+from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner, run_in_loop
 from graft.app.interrupts import Interrupts
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.socket import SOCKET_NAME
@@ -23,6 +24,7 @@ from graft.storage import LOCK, read_lock_owner
 from graft.worker.hosts.caller import CallerEnvironment
 
 IDLE_SECONDS: Final = 5.0
+ATTACHED_POLL_SECONDS: Final = 1.0
 
 
 def _log(text: str) -> None:
@@ -30,8 +32,8 @@ def _log(text: str) -> None:
         print(text, file=sys.stderr, flush=True)
 
 
-async def _serve(data: Path, lock: int, *, for_schedules: bool) -> int:
-    """Own `data` until there have been no runs, callers or active schedules for `IDLE_SECONDS`."""
+async def _serve(data: Path, lock: int, interrupts: Interrupts, *, for_schedules: bool) -> int:
+    """Own `data` until there have been no runs, callers, workers or active schedules for `IDLE_SECONDS`."""
     environment = CallerEnvironment.capture()
     async with open_as_owner(data, environment, _log) as (engine, calls):
         if for_schedules and engine.environments is not None:
@@ -42,19 +44,34 @@ async def _serve(data: Path, lock: int, *, for_schedules: bool) -> int:
         engine.host.start_schedules()
         idle_since = time.monotonic()
         while time.monotonic() - idle_since < IDLE_SECONDS:
-            await trio.sleep(POLL_SECONDS)
+            has_workers = bool(engine.apps.describe())
+            if has_workers and _is_obsolete(data):
+                break
+            await trio.sleep(ATTACHED_POLL_SECONDS if has_workers else POLL_SECONDS)
             if calls.active or engine.active_runs() or engine.has_schedules() or engine.active_hooks():
                 idle_since = time.monotonic()
+        await hand_over_workers(engine, interrupts, _log)
     return exit_codes.SUCCEEDED
+
+
+def _is_obsolete(data: Path) -> bool:
+    """Return whether the directory, or this installation of Graft, was deleted, so that workers need a new daemon."""
+    owner = read_lock_owner(data / LOCK)
+    return owner is None or owner.pid != os.getpid() or not os.path.exists(__file__)
 
 
 def main() -> int:
     data, lock, command = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
-    sys.argv[:] = ["graft", f"{command} --detach"]  # recorded in the lock file, where other processes read it
+    # These are recorded in the lock file, where other processes read them.
+    sys.argv[:] = ["graft", "daemon" if command == "worker" else f"{command} --detach"]
+    if command == "worker":
+        os.chdir(data)  # The next release may delete the app's directory.
     os.set_inheritable(lock, False)
     try:
         with Interrupts() as interrupts:
-            return run_in_loop(lambda: _serve(data, lock, for_schedules=command == "schedule add"), interrupts)
+            return run_in_loop(
+                lambda: _serve(data, lock, interrupts, for_schedules=command == "schedule add"), interrupts
+            )
     except KeyboardInterrupt:
         _log("interrupted")
         return exit_codes.INTERRUPTED

@@ -43,7 +43,7 @@ def has_owner(data: str) -> bool:
 
 def has_scheduler(data: str) -> bool:
     """Return whether the owner is a server or a daemon, which are the processes that run schedules."""
-    return not {"serve", "--detach"}.isdisjoint(owner_command(data))
+    return not {"serve", "daemon", "--detach"}.isdisjoint(owner_command(data))
 
 
 def is_served(data: str) -> bool:

@@ -135,7 +135,7 @@ class App:
             @app.around_step
             @contextmanager
             def traced(ctx):
-                with tracer.start_as_current_span(ctx.path):
+                with tracer.start_as_current_span(ctx.step):
                     yield
         """
         if not callable(wrapper):

@@ -19,7 +19,7 @@ import trio
 
 from graft.api import exit_codes
 from graft.api.protocol import Service
-from graft.app.connection import HOOK_SECONDS, run_in_loop, with_service
+from graft.app.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.errors import GraftError, Unreachable
@@ -28,7 +28,6 @@ from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
 from graft.sdk.messages import DETACHED, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
 from graft.sdk.session import Reply, Session
-from graft.service.local import LocalService
 from graft.worker.hosts.__main__ import take_channel
 
 IDLE_SECONDS: Final = 300.0  # without calls, unfinished runs or resumed flows, before the process exits
@@ -149,11 +148,19 @@ class _Engine:
 
     async def _exit_code(self, service: Service) -> int:
         """Choose whether `with_service` waits for the remaining runs and hooks, or interrupts them."""
-        live = service.all_live_runs() if isinstance(service, LocalService) else ()
-        active = {run.run_id for run in live if not run.paused and run.waiting is None and HOOK_MARK not in run.run_id}
-        if active - {stored_name(self._location.namespace, run_id) for run_id in self._runs}:
+        if not isinstance(service, OwnerService):
+            return exit_codes.SUCCEEDED
+        live = service.all_live_runs()
+        busy = (run for run in live if not (run.paused or run.app) and run.waiting is None)
+        active = {run.run_id for run in busy if HOOK_MARK not in run.run_id}
+        has_others = active - {stored_name(self._location.namespace, run_id) for run_id in self._runs}
+        if has_others or service.has_app_steps():
             with suppress(OSError):
                 self._control.send(DETACHED)
+            # Handing the workers over stops new steps until the running ones end, so wait for a quiet moment.
+            while service.has_app_steps():
+                await trio.sleep(POLL_SECONDS)
+                self._check_directory()
         elif active:
             return exit_codes.INTERRUPTED
         return exit_codes.SUCCEEDED

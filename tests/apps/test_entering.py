@@ -35,7 +35,7 @@ def test_tasks_see_the_state_of_this_process(app):
     @app.around_step
     @contextmanager
     def record(ctx):
-        wrapped.append(ctx.path)
+        wrapped.append(ctx.step)
         yield
 
     @task

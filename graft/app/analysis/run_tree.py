@@ -8,15 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
-from graft.statuses import GAVE_UP
-from graft.plan.apps import REPLAY
 from graft.api.json_records import walk_steps
 from graft.app.analysis.inspection.nurseries import Nursery, nest
 from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
 from graft.app.analysis.retry_preview import undone_steps
+from graft.plan.apps import REPLAY
 from graft.plan.calls import is_function
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import BAD
+from graft.statuses import BAD, GAVE_UP
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView

@@ -13,11 +13,11 @@ from graft.statuses import (
     FINAL,
     INTERRUPTED,
     LOST_MEMBER,
+    NO_APP_WORKER,
     SIGNAL,
     SLEEPING,
     STATUSES,
     UNPLACEABLE,
-    NO_APP_WORKER,
 )
 
 if TYPE_CHECKING:

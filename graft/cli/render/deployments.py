@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from attrs import asdict
 
-from graft.plan.apps import split_app_base
 from graft import formatting
 from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
 from graft.api.params import ParamView, param_view
@@ -18,6 +17,7 @@ from graft.app.analysis.plan_diff import PlanChange
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan.apps import split_app_base
 
 MAX_LISTED_FIRINGS: Final = 5
 

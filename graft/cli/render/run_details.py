@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from graft.cli.render.summary import app_advice_lines
 from graft import formatting
 from graft.api.bundles import split_base
 from graft.api.json_records import OMITTED, TIMESTAMPS
@@ -21,7 +20,7 @@ from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, Row, label_of, render_row
 from graft.cli.render.plans import format_params
 from graft.cli.render.styles import Span
-from graft.cli.render.summary import headline
+from graft.cli.render.summary import app_advice_lines, headline
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed

@@ -136,14 +136,14 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             elif self._host.incarnation != self._incarnation:
                 self.close(f"{self._host.member} was declared down")
             elif self._pool.refusal() or time.time() > self._expires_at:
-                self._hand_over()
+                self.hand_over()
             self._send_lease()
 
     def _send_lease(self) -> None:
         seconds = min(self._pool.lease_seconds, app_wire.SILENCE_SECONDS)
         self.send(app_wire.Lease(max(seconds, MIN_LEASE_HEARTBEATS * app_wire.HEARTBEAT_SECONDS)))
 
-    def _hand_over(self) -> None:
+    def hand_over(self) -> None:
         """Send the worker to another member, and end the stream once its attempts have settled."""
         if not self._is_handed_over:
             self._is_handed_over = True

@@ -78,6 +78,7 @@ class AppWorkers(Stage, MemberObserver):
         # The worker that last ran the coroutine of a flow, by run and scope.
         self._coroutines = OrderedDict[tuple[int, int], "WorkerConnection"]()
         self._limit: int | None = None
+        self._is_closing = False
         self._lease_until = math.inf if host.environment.transport is None else -math.inf
         self._is_stale = trio.Event()  # the registration has to be checked
         self._registered = trio.Event()  # set when that check has finished
@@ -100,7 +101,7 @@ class AppWorkers(Stage, MemberObserver):
         """Return why workers should use another member, or an empty string."""
         host = self.host
         record = host.engine.state.members.get(host.member)
-        if host.attempts.is_stopping:
+        if self._is_closing or host.attempts.is_stopping:
             return f"{host.member} is stopping"
         if not host.attempts.is_serving:
             return f"{host.member} is starting or stopping"
@@ -139,6 +140,12 @@ class AppWorkers(Stage, MemberObserver):
         for flow in [flow for flow, holder in self._coroutines.items() if holder is worker]:
             del self._coroutines[flow]
         self.update_slots()
+
+    def hand_over(self) -> None:
+        """Accept no more workers or attempts. Each worker is detached when its attempts have settled."""
+        self._is_closing = True
+        for worker in list(self._workers):
+            worker.hand_over()
 
     def update_slots(self) -> None:
         """Offer the capacity of the workers that accept attempts."""

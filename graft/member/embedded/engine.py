@@ -21,6 +21,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.leader_tasks import run_forever
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
+from graft.engine.registries.deployments import app_of
 from graft.engine.registries.triggers import names_of
 from graft.errors import StorageError
 from graft.ids import LOCAL_MEMBER
@@ -35,6 +36,7 @@ from graft.observability.audit import (
     log_audit_record,
 )
 from graft.plan.actions import SLOTS as KIND_SLOTS
+from graft.plan.apps import split_app_base
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding, RaftDriver, sole_member
 from graft.security.encryption import KEY_FILE, SecretCipher
@@ -85,9 +87,12 @@ class Embedded(Runs):
         return removed
 
     def has_schedules(self) -> bool:
-        """Return whether any schedule is active, or any trigger needs polling."""
+        """Return whether any schedule is active, or any trigger needs polling. Those of apps do not count."""
         state = self.host.engine.state
-        return any(not schedule.paused for schedule in state.schedules.values()) or bool(names_of(state, *POLLED_KINDS))
+        if any(not (schedule.paused or split_app_base(schedule.base)) for schedule in state.schedules.values()):
+            return True
+        polled = (state.deployments[state.triggers[name].flow] for name in names_of(state, *POLLED_KINDS))
+        return any(app_of(deployment) is None for deployment in polled)
 
     def active_runs(self) -> list[str]:
         """Return the ids of the runs, excluding hooks, that are progressing or were paused in this process."""
@@ -106,6 +111,8 @@ class Embedded(Runs):
         return min(waits, default=0) / 1000
 
     def _is_active(self, run: Run) -> bool:
+        if split_app_base(run.base) is not None:
+            return False  # It continues under any owner, whenever its app has a worker.
         if run.paused:
             return run.paused == MANUAL and run.paused_at > self._started_at
         return not self._only_waits(run.no) or self._summary(run).waiting is None

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -21,7 +22,9 @@ from graft.service.local import LocalService
 from graft.service.maintenance.backup import Backups
 from graft.service.maintenance.key_rotation import MemberKeys
 from graft.service.status import cluster_status
+from graft.transport.calls import Caller
 from graft.transport.limits import Limits
+from graft.transport.proto import graft_pb2 as pb
 from graft.transport.server import open_server
 
 SHUTDOWN_SECONDS: Final = 1.0  # grace period for calls in progress
@@ -84,13 +87,24 @@ class SingleMember:
     advance_failover = _reject
 
 
+async def _attach(
+    engine: Embedded, requests: AsyncIterator[pb.AttachRequest], caller: Caller
+) -> AsyncGenerator[pb.AttachReply, None]:
+    """Serve the worker of an app, whose schedules must fire whichever process owns the directory."""
+    if not engine.host.orchestrator.scheduler.is_enabled:
+        engine.host.start_schedules()
+    async with aclosing(attach(engine.apps, engine, requests, caller)) as replies:
+        async for reply in replies:
+            yield reply  # noqa: ASYNC119 - the transport closes it
+
+
 async def serve(engine: Embedded, sock: socket.socket, calls: SocketCalls) -> None:
     """Serve connections on `sock` until cancelled."""
     workflows = workflow_handlers(LocalService(engine))
     if engine.environments is not None:
         workflows = with_environments(workflows, engine.environments)
     handlers = {
-        "Workflows": {**workflows, "Attach": partial(attach, engine.apps, engine)},
+        "Workflows": {**workflows, "Attach": partial(_attach, engine)},
         "Cluster": cluster_handlers(SingleMember(engine)),
     }
     services = {

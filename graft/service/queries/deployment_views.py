@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from urllib.parse import quote
 
-from graft.plan.apps import split_app_base
 from graft.api.deployments import (
     Deploy,
     DeploymentSummary,
@@ -24,6 +23,7 @@ from graft.engine.records import Completion, DeployedVersion, Deployment, Schedu
 from graft.errors import UnknownFlow
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
 
 

@@ -10,7 +10,6 @@ import msgspec
 from attrs import asdict
 from msgspec.structs import replace
 
-from graft.plan.apps import split_app_base
 from graft import formatting
 from graft.api.runs import (
     WIDE_MAP,
@@ -39,6 +38,7 @@ from graft.errors import StoreCorrupt
 from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Node, Plan, plan_hash
+from graft.plan.apps import split_app_base
 from graft.plan.artifacts import is_file
 from graft.plan.calls import MAX_TEXT
 from graft.plan.error_types import UNPLACEABLE_ERROR

@@ -8,10 +8,6 @@ from typing import TYPE_CHECKING
 import attrs
 import click
 
-from graft.plan.apps import APPS_SINCE
-from graft.cli.render.apps import app_records, print_apps
-from graft.cli.read_session import read
-from graft.app.data_directory import has_owner
 from graft.api import exit_codes
 from graft.api.json_records import member_record, status_record
 from graft.api.membership import RegionReport
@@ -23,14 +19,18 @@ from graft.app.analysis.cluster_upgrade import (
     upgrade_record,
 )
 from graft.app.cluster.members import wait_until_ready
+from graft.app.data_directory import has_owner
 from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
+from graft.cli.read_session import read
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
+from graft.cli.render.apps import app_records, print_apps
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, note, out, out_json
 from graft.errors import Denied, GraftError, UsageError
+from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
 from graft.plan.types import convert
 from graft.safe_text import plain_text

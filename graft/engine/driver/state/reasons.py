@@ -7,12 +7,11 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.statuses import NO_APP_WORKER, UNPLACEABLE
 from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
 from graft.plan.spilled import summarize
 from graft.plan.tags import displayed
-from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE
+from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE, NO_APP_WORKER, UNPLACEABLE
 
 MAX_VALUE: Final = 80  # characters
 MAX_REASON: Final = 200

@@ -12,13 +12,12 @@ from typing import Final
 
 from attrs import Factory, define
 
-from graft.engine.operations.releases import awaits_code
-from graft.service.queries.apps import app_views
 from graft.api.inspection import KINDS
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.scheduler import next_start
 from graft.engine.effects import Happened, HistoryEvent
+from graft.engine.operations.releases import awaits_code
 from graft.engine.records import NONE, Run, Step
 from graft.engine.state import State
 from graft.engine.steps import GENERATION_BITS
@@ -27,6 +26,7 @@ from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
+from graft.service.queries.apps import app_views
 from graft.statuses import BAD, FINAL
 
 OTHER: Final = "(other)"  # replaces the label values beyond a limit

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from graft.engine.operations.releases import awaits_code
-from graft.engine.effects import Happened
 from graft.config import Settings
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.effects import Happened
+from graft.engine.operations.releases import awaits_code
 from graft.engine.records import Run
 from graft.errors import UsageError
 from graft.member.cluster.member import ClusterMember
