@@ -346,3 +346,18 @@ def test_a_waiting_run_follows_an_installed_package_and_its_migration(project):
         assert done.stdout == "ok\n"
         assert db.execute("select state from orders").fetchall() == [("reserved",), ("shipped",)]
     assert not (project.directory / ".graft-tasks").exists()
+
+
+def test_a_tracer_such_as_coverage_sees_flows_and_tasks(project):
+    project.write("go", "")
+    done = project.python(
+        """
+        import shop, threading
+        traced = set()
+        threading.settrace(lambda frame, *_: traced.add(frame.f_code))
+        with shop.app.testing():
+            shop.order()
+        print([function.function.__code__ in traced for function in (shop.order, shop.hold)])
+        """
+    )
+    assert done.stdout == "[True, True]\n"

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import threading
 from contextlib import asynccontextmanager
 from unittest import mock
 
@@ -81,22 +80,6 @@ def registered_schedules():
             return list(await client.schedules())
 
     return asyncio.run(list_schedules())
-
-
-def test_a_tracer_such_as_coverage_sees_tasks_and_flows():
-    traced = set()
-
-    def trace(frame, event, argument):
-        traced.add(frame.f_code)
-
-    previous = threading.gettrace()
-    threading.settrace(trace)
-    try:
-        with shop.testing():
-            order()
-    finally:
-        threading.settrace(previous)
-    assert {order.function.__code__, charge.function.__code__} <= traced
 
 
 def test_a_lifespan_can_enter_the_app_inside_a_test():

@@ -21,6 +21,7 @@ from graft.engine.commands import (
     DeployFlow,
     FireSchedule,
     PauseSchedule,
+    RegisterRelease,
     RemoveSchedules,
     SetClockOffset,
     SetSchedules,
@@ -47,6 +48,7 @@ _CHANGES: Final = (
     DeployFlow,
     FireSchedule,
     PauseSchedule,
+    RegisterRelease,
     RemoveSchedules,
     SetClockOffset,
     SetSchedules,
@@ -61,6 +63,7 @@ class Scheduler:
         self._in_flight: set[str] = set()  # schedules with a proposal in flight
         self._is_new_term = self._is_changed = False
         self._next_poll = math.inf
+        self._releases: list[str] = []  # the current one of each app
         self.is_enabled = True
 
     def start_term(self) -> None:
@@ -73,6 +76,11 @@ class Scheduler:
 
     def applied(self, command: Command) -> None:
         self._is_changed |= isinstance(command, _CHANGES)
+        if apps := self._engine.state.apps:
+            # A timer can make another release current, which brings its own schedules.
+            releases = [app.current for app in apps.values()]
+            self._is_changed |= releases != self._releases
+            self._releases = releases
 
     @property
     def has_more(self) -> bool:
