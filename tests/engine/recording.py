@@ -35,9 +35,11 @@ from graft.engine.commands import (
     ChunkBatch,
     ClaimBlobs,
     ClearRun,
+    ConfirmEnded,
     FirstSignal,
     ForceFailover,
     ForgetJobs,
+    MoveRun,
     ReleaseClaims,
     RemoveDeployment,
     ReportAnomalies,
@@ -52,12 +54,14 @@ from graft.engine.records import CHANGES
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
+from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_expiry
 from tests.async_flows.sites import Site
 from tests.cluster.members import led_by_c, open_cluster
+from tests.engine import test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -356,6 +360,25 @@ async def key_choice(base: Path) -> None:
     assert len(harness.engine.state.runs[1].key_choice.earlier) == 2
 
 
+async def releases(base: Path) -> None:
+    """Confirm a lost `once` attempt, park its run on a new release, roll that back, and move the run on request."""
+    await trio.lowlevel.checkpoint()
+    shop, attempt = test_releases.paying(check=test_releases.CHECK)
+    test_releases.lose_worker(shop)
+    shop.apply(ConfirmEnded("shop", (attempt,), **shop.stamp()))
+    shop.connect("B")
+    shop.leave("A")
+    shop.end("check", "lost", WORKER_LEFT)
+    shop.end("check", "failed", REPLAY)
+    shop.connect("A")
+    shop.leave("B")
+    shop.timers(VACANCY_MS)
+    assert shop.current == "A"
+    shop.connect("C")
+    shop.apply(MoveRun(1, **shop.stamp()))
+    assert shop.state.runs[1].base == "app:shop/C"
+
+
 async def streams(base: Path) -> None:
     """Ignore a repeated and a stale batch of chunks, reset those of a lost attempt, and start a run with a request."""
     await trio.lowlevel.checkpoint()
@@ -388,6 +411,7 @@ TOGETHER: Final = {
     "failover": failover,
     "key_choice": key_choice,
     "claims": claims,
+    "releases": releases,
     "streams": streams,
     "costs": costs,
     "accounting": accounting,
