@@ -26,7 +26,7 @@ DRIVERS = [
         for driver in ("core-sqlite", "core-postgresql", "django-sqlite", "django-postgresql", "sqlalchemy-pg8000")
     ),
 ]
-OPTIONAL = ("django", "pg8000")  # libraries that the `test` extra does not include
+OPTIONAL = ("pg8000",)  # libraries that the `test` extra does not include
 
 
 @pytest.fixture(scope="session")
