@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import logging
+import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -82,7 +83,7 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
     if error.type == REPLAY:
         message = "Run %(run_id)s is parked, because release %(release)s cannot continue %(step)s: %(title)s"
     elif is_function(node):
-        message = "The flow %(flow)s failed in run %(run_id)s: %(title)s"
+        message = "A flow failed in run %(run_id)s: %(title)s"
     elif may_retry(node.retry, assignment.attempt, error, RULES) and not outcome.is_permanent:
         level = logging.WARNING
         message = "Attempt %(attempt)d of %(step)s in run %(run_id)s failed, and will be retried: %(title)s"
@@ -101,11 +102,25 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
 
     def log() -> None:
         with suppress(Exception):  # A faulty handler must not stop the worker.
-            logger.log(level, message, fields, exc_info=_exception_info(exception, redactor))
+            info = _exception_info(exception, redactor)
+            logger.log(level, message, fields, exc_info=info)
+            if level == logging.ERROR and logger.isEnabledFor(level):
+                _report_to_sentry(message % fields, info)
 
     # A handler may block, for example to send an email. Without a thread, the failure is still in the run's history.
     with suppress(RuntimeError):
         await trio.to_thread.run_sync(log, abandon_on_cancel=True)
+
+
+def _report_to_sentry(message: str, info: ExceptionInfo | None) -> None:
+    """Report an error if the app uses Sentry without its logging integration, as version 3 does by default."""
+    sentry = sys.modules.get("sentry_sdk")
+    if sentry is None or sentry.get_client().get_integration("logging") is not None:
+        return
+    if info is None:
+        sentry.capture_message(message, level="error")
+    else:
+        sentry.capture_exception(info)
 
 
 def _was_logged(error: BaseException | None) -> bool:

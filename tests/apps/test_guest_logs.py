@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 import traceback
+from types import SimpleNamespace
 
 import pytest
 
@@ -91,3 +93,19 @@ async def test_secrets_stay_out_of_a_logged_failure(tmp_path, caplog, monkeypatc
     assert (repr(exception), exception.__cause__, frames) == ("ValueError('bad token ***')", None, None)
     assert "in leaks" in caplog.text
     assert "hunter2" not in caplog.text + str(record.args)
+
+
+@pytest.mark.parametrize(("integration", "expected"), [(None, ["ValueError", "error"]), (object(), [])])
+async def test_sentry_gets_errors_unless_its_logging_integration_does(tmp_path, monkeypatch, integration, expected):
+    events = []
+    sentry = SimpleNamespace(
+        get_client=lambda: SimpleNamespace(get_integration={"logging": integration}.get),
+        capture_exception=lambda info: events.append(info[0].__name__),
+        capture_message=lambda message, level: events.append(level),
+    )
+    monkeypatch.setitem(sys.modules, "sentry_sdk", sentry)
+    async with open_guest(tmp_path) as bench:
+        await bench.step(declines, retry=Retry(2))
+        await bench.step(declines)
+        await bench.do(RunAction("exit 3"))
+    assert events == expected
