@@ -64,10 +64,11 @@ async def key_of(attempt: RunningAttempt) -> KeyParts:
 class CacheKey:
     """The key of one attempt. `function` is the target of a Python step. Raises StepFailure of type `expression`."""
 
-    def __init__(self, attempt: RunningAttempt, function: PythonFunction | None = None) -> None:
+    def __init__(self, attempt: RunningAttempt, function: PythonFunction | None = None, added: KeyParts = ()) -> None:
         node = attempt.assignment.node
         assert node.cache is not None, f"{attempt.assignment.path} has no cache"
         self._attempt, self._action, self._key = attempt, node.action, node.cache.key
+        self._added = added  # parts that the node does not list
         self._base = Path(os.path.normpath(attempt.assignment.base))
         self._inputs = _inputs(attempt, function) if INPUTS in self._key else {}
         self._values = {
@@ -147,8 +148,7 @@ class CacheKey:
 
     @property
     def parts(self) -> KeyParts:
-        added = self._attempt.resources.process.cache_key_parts(self._attempt.assignment.node)
-        return (*map(self._part, self._key), *added)
+        return (*map(self._part, self._key), *self._added)
 
     def _part(self, part: str | Tree) -> tuple[str, bytes]:
         if isinstance(part, tuple):

@@ -37,7 +37,7 @@ async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Aw
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
 
     function = _function(attempt)
-    key = CacheKey(attempt, function)
+    key = CacheKey(attempt, function, attempt.resources.process.cache_key_parts(attempt.assignment.node))
     try:
         await key.read()
         dependencies = None if function is None else _dependencies(attempt, function)
