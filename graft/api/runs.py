@@ -30,6 +30,9 @@ BLOCKING_KINDS: Final = ("doubt", "parked")
 APP_KINDS: Final = ("no_worker", "unreplayable")
 """The kinds of inbox items that end by themselves when a suitable worker of their app connects."""
 
+AWAITS_WORKER: Final = "a worker of its app"
+"""The `waiting` of an app's run in a data directory that no process owns."""
+
 MAX_ERROR_LINE: Final = 200  # characters
 _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _ERROR_WORD: Final = re.compile(r"(error|exception|fatal|panic)\b", re.IGNORECASE)

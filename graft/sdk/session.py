@@ -24,7 +24,7 @@ from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Re
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
-from graft.api.runs import BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
+from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start
 from graft.app.data_directory import find_step
@@ -503,7 +503,7 @@ class Session:
                 return paths[0]
             if paths:
                 raise UsageError(f"run {run_id} is waiting for {join_names(paths)}", hint="pass one of them as `step`")
-            if view.waiting is not None:
+            if _needs_user(view):
                 raise RunConflict(f"run {run_id} is not waiting for an approval: {view.waiting}")
             await self._resume(run_id)
             await self._wait_to_poll()
@@ -512,7 +512,7 @@ class Session:
         """Wait until an async flow has made the call `name`, or the run cannot continue by itself."""
         while True:
             view = await self._service.get(run_id, brief=True)
-            if view.status in FINAL or view.waiting is not None or not any(map(is_async, view.plan.blocks)):
+            if view.status in FINAL or _needs_user(view) or not any(map(is_async, view.plan.blocks)):
                 return
             if any(name in (step.path, step.node) for step in walk_steps(view.steps)):
                 return
@@ -603,11 +603,21 @@ class Session:
         waiting = None
         while run := await self._monitor.wait(run_id, waiting):
             if (waiting := run.waiting) is not None:
-                if item := (await self._lookups.get("inbox", self._blocked_runs)).get(run_id):
+                item = (await self._lookups.get("inbox", self._blocked_runs)).get(run_id)
+                if item is not None and self._is_failure(item):
                     raise RunBlocked(item, self._location.flags)
-                await reply("notice", f"run {run_id} is waiting: {waiting}")
+                await reply("notice", f"run {run_id} is waiting: {waiting if item is None else item.ask}")
+
+    def _is_failure(self, item: InboxItem) -> bool:
+        # Outside a test, another release may yet continue a run that the current one cannot.
+        return item.kind in BLOCKING_KINDS or (item.kind == "unreplayable" and self._location.is_temporary)
 
     async def _blocked_runs(self) -> dict[str, InboxItem]:
-        # Outside a test, another release may yet continue a run that the current one cannot.
-        kinds = (*BLOCKING_KINDS, "unreplayable") if self._location.is_temporary else BLOCKING_KINDS
-        return {item.run_id: item for item in reversed(await self._service.inbox()) if item.kind in kinds}
+        """Return each run's oldest failure, or else an item that waits for a worker."""
+        items = [item for item in reversed(await self._service.inbox()) if item.kind in (*BLOCKING_KINDS, *APP_KINDS)]
+        return {item.run_id: item for item in sorted(items, key=self._is_failure)}
+
+
+def _needs_user(view: RunView) -> bool:
+    """Return whether a run is blocked by more than the lack of a worker, which is routine during a release."""
+    return view.waiting is not None and not any(step.lacks_worker for step in walk_steps(view.steps))

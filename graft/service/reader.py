@@ -14,6 +14,7 @@ from attrs import evolve
 
 from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, StreamPage
 from graft.api.run_query import RunPage, RunQuery
+from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
 from graft.engine.effects import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
@@ -253,7 +254,7 @@ class StateReader(ABC):
         return self._local(self._history.deployment(self._stored(name), version))
 
     async def apps(self) -> Sequence[AppView]:
-        return self._local(self._history.apps(self.namespace))
+        return self._local(self._history.app_views(self.namespace))
 
     async def cached(self, node: str = "") -> Sequence[CachedView]:
         return self._local(self._history.cached(self._stored(node), namespace=self.namespace))
@@ -264,8 +265,10 @@ class StateReader(ABC):
 
 def _mark(stopped_at: int | None, run: R) -> R:
     """Mark an unfinished run as interrupted if the engine has stopped, which a killed process cannot record."""
-    if stopped_at is None or run.status in FINAL or run.app:  # An app's run continues when a worker connects.
+    if stopped_at is None or run.status in FINAL:
         return run
+    if run.app:  # It continues when a worker connects, which starts an engine.
+        return run if run.paused or run.waiting else evolve(run, waiting=AWAITS_WORKER)
     if run.paused:
         return evolve(run, is_left=True)
     return evolve(run, paused=INTERRUPTED, idle=(*run.idle, (max(stopped_at, run.started_at), 0)))

@@ -57,7 +57,7 @@ async def test_a_restore_has_the_releases_but_not_their_workers(tmp_path, is_cur
     restore(tmp_path / "backup", tmp_path / "new/data", is_current=is_current)
 
     async with open_engine(tmp_path / "new") as engine:
-        (app,) = engine.apps()
+        (app,) = engine.app_views()
         assert (app.current, bool(app.vacant_since)) == ("B", True)
         assert [(release.release, release.max_steps, release.live_runs) for release in app.releases] == [
             ("B", 0, 1),
@@ -84,6 +84,12 @@ def test_a_command_that_leaves_a_run_without_a_worker_names_the_remedy(abandoned
     assert "no worker of the app shop, release A, is connected" in text
     assert "graft worker" in text
     assert "member" not in text
+
+
+def test_a_run_in_a_directory_without_an_owner_waits_for_a_worker(abandoned, capsys):
+    for command, text in (("explain", "waiting for a worker of its app"), ("show", "graft worker")):
+        main([command, "r", "--data", abandoned])
+        assert text in capsys.readouterr().out
 
 
 def test_the_status_of_a_directory_without_an_owner_lists_its_apps(abandoned, capsys):

@@ -26,6 +26,8 @@ import graft
 from graft import approval, flow, signal, task
 from graft.async_flows import step_loop
 from graft.engine.commands import AttemptSettled
+from graft.member.server.monitoring.flow_metrics import PARKED_RUNS, FlowMetrics
+from graft.observability.instruments import Registry
 from graft.plan.calls import Activation, encode_activation
 from graft.worker.kinds import async_flows
 from tests.async_flows.sites import ALSO_IN_CI, eviction, local, probe, site, steady_clock  # noqa: F401
@@ -303,6 +305,8 @@ async def test_a_replay_that_differs_parks_the_run(site, change, now):
     assert change == "extra" or 'earlier, it called echo(value="same") at test_behaviours.py:' in error.title
     assert probe.calls == ["hold", "same"]
     assert site.view().waiting.startswith("flow: gave up")
+    gauges = FlowMetrics(site.node.member.host, Registry(), max_flows=1).sample()
+    assert gauges[PARKED_RUNS] == {("default", "changeable"): 1}
 
     del probe.values["change"]
     await site.runs.retry("r")

@@ -1,4 +1,4 @@
-"""The availability alerts, on synthetic series. conda-forge's Prometheus lacks promtool, which Debian's includes."""
+"""The alerts, on synthetic series. conda-forge's Prometheus lacks promtool, which Debian's includes."""
 
 import json
 import shutil
@@ -31,21 +31,35 @@ def down(instance, job="graft"):
     return {f'up{{job="{job}",instance="{instance}"}}': f"_x11 0x{MINUTES}"}
 
 
+def blocked(reason, values, flow="order"):
+    return {f'graft_steps_blocked{{job="graft",flow="{flow}",reason="{reason}"}}': values}
+
+
 TWO = member("a", leads=1) | member("b")
+THREE = TWO | member("c")
+PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="order"}': "1x60"}
 NONE = member("a", 10, leads=1) | member("b", 10) | member("c", 10)
 SCENARIOS = {
-    "a worker is scaled away": (TWO | member("c") | member("w", 10, is_voter=0) | down("x", "other"), 30, []),
+    "a worker is scaled away": (THREE | member("w", 10, is_voter=0) | down("x", "other"), 30, []),
     "a voter runs an older release": (TWO | {'graft_raft_leads{job="graft",instance="c"}': "0x60"}, 30, []),
     "a pod crashes at a new address": (TWO | member("c", 10) | down("new"), 30, ["MemberDown", "VoterMissing"]),
     "it is still down a day later": (TWO | member("c", 10) | down("new"), MINUTES, ["MemberDown", "VoterMissing"]),
     "a pod is pending": (TWO | member("c", 10) | member("w", is_voter=0), 30, ["VoterMissing"]),
     "every pod crashes": (NONE | down("new"), 30, ["MemberDown", "MetricsAbsent", "QuorumLost"]),
     "no pod is back a day later": (NONE, MINUTES, ["MetricsAbsent"]),
+    "an app has no worker": (THREE | blocked("no_worker", "1x60"), 30, ["StepsWithoutWorker"]),
+    "its workers restart": (THREE | blocked("no_worker", "_x30 1 stale"), 30, []),
+    "a run is parked": (THREE | PARKED_RUN, 30, ["RunsParked"]),
+    "a step of another flow is parked too": (
+        THREE | PARKED_RUN | blocked("parked", "1x60", "other"),
+        30,
+        ["RunsParked", "StepsParked"],
+    ),
 }
 
 
 @pytest.mark.parametrize(("series", "minute", "alerts"), SCENARIOS.values(), ids=SCENARIOS)
-def test_alerts_fire_while_members_are_gone(tmp_path, series, minute, alerts):
+def test_exactly_the_expected_alerts_fire(tmp_path, series, minute, alerts):
     check = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
         "eval_time": f"{minute}m",

@@ -9,6 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
+from graft.app.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
 from tests.monitoring.collector import attribute
@@ -37,6 +38,14 @@ schedules = [{ every = "1s" }]
 parked = { run = "exit 1", retry = { attempts = 1, then = "pause" } }
 uncertain = { run = "kill -9 $$", effect = "once" }
 unplaceable = { run = "true", resources = { cpu = 9000 } }
+"""
+DRIFT = """
+import os, graft
+
+@graft.flow
+async def drift() -> None:
+    await graft.signal("%s")
+    os._exit(1)
 """
 
 
@@ -78,7 +87,9 @@ def query(tmp_path, cluster):
     }
     (tmp_path / "alerts.yaml").write_text(re.sub(r"for: \d+[sm]\n", "for: 1s\n", RULES))
     (tmp_path / "prometheus.yml").write_text(json.dumps(config))
-    command, log = [find_program("prometheus"), f"--web.listen-address={address}"], tmp_path / "prometheus.log"
+    options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
+    command = [find_program("prometheus"), *options]
+    log = tmp_path / "prometheus.log"
 
     def query(expression):
         response = http.get("/api/v1/query", params={"query": expression}).raise_for_status()
@@ -105,6 +116,16 @@ async def check_series_exist(query):
             for selector in re.findall(r"graft_\w+(?:\{.*?\})?", rule):
                 series, *_ = await until(partial(query, selector), SECONDS)
                 assert set(re.findall(r"\$labels\.(\w+)", rule)) <= series.keys(), rule
+
+
+async def start_diverging_run(client, directory):
+    """Start a deployed async flow, whose worker host exits so that it replays with other code."""
+    source = directory / "drift.py"
+    source.write_text(DRIFT % "first")
+    await client.start(compile_flow(str(source)).plan, base=directory, run_id="diverging")
+    await client.wait("diverging")
+    source.write_text(DRIFT % "the_second")
+    await client.signal("diverging", "first")
 
 
 @pytest.mark.release
@@ -141,6 +162,10 @@ async def test_failover_failed_flow_and_lost_quorum(tmp_path, cluster, collector
 
     async with cluster.client() as client:
         await client.deploy_flow(compile_text(STUCK, filename="stuck.toml", base=tmp_path), bundle=False)
+        await client.start(plan_of(FLOW, tmp_path), base="app:shop/r1")
+        await start_diverging_run(client, tmp_path)
+    await until(lambda: firing("GraftStepsWithoutWorker") and firing("GraftRunsParked"), SECONDS)
+    assert "run diverging was parked: " in logs(cluster)
     blocked = ("GraftStepsParked", "GraftStepsUncertain", "GraftStepsUnplaceable", "GraftScheduleSkipped")
     await until(lambda: all(map(firing, blocked)), SECONDS)
     await check_series_exist(query)

@@ -16,6 +16,7 @@ import attrs
 from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import walk_steps
+from graft.api.runs import AWAITS_WORKER
 from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
 from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
@@ -246,7 +247,7 @@ def _app_advice(view: RunView) -> list[str]:
         return []
     tree = RunTree(view)
     advice = []
-    if any(step.lacks_worker for step in tree.steps.values()):
+    if view.waiting == AWAITS_WORKER or any(step.lacks_worker for step in tree.steps.values()):
         advice.append(f"the run continues when a worker connects: {start_worker_hint(view.app)}")
     if any(map(tree.awaits_release, tree.steps.values())):
         advice.append(f"release {view.release} cannot continue the run: {FIX_RELEASE_HINT}")

@@ -300,7 +300,7 @@ class RunReader:
 
         return deployment_view(self._view, name, version)
 
-    def apps(self, namespace: str | None = None) -> list[AppView]:
+    def app_views(self, namespace: str | None = None) -> list[AppView]:
         """List the apps by name, with their releases."""
         from graft.service.queries.apps import app_views
 
