@@ -279,8 +279,16 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
         async def call(ctx: Context) -> Any:
             return await self._execute(params, usage, ctx)
 
+        key = run and _key_of(run, self._is_tool)
+        if current_flow.running_loop().services.release:
+            # The next release of an app may edit the prompt. A tool's key then does without it, since a tool may be a
+            # `once` step, and its arguments come from the model's recorded response.
+            if key and "id" in key:
+                del key["prompt"]
+            elif options.get("effect") != "once":
+                options = {"arguments_may_change": True} | options
         try:
-            result = await graft.step(name, call, key=run and _key_of(run, self._is_tool), **options)
+            result = await graft.step(name, call, key=key, **options)
         except ModelAPIError as error:
             _restore_class(error)
             raise

@@ -17,6 +17,7 @@ from graft.async_flows.specs import BuiltIn, StepSpec
 from graft.async_flows.steps import Step, prepare_call
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python.methods import method_refusal, needs_instance
+from graft_dsl.python.recording import MAY_CHANGE
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 
@@ -69,6 +70,7 @@ def create_step(spec: StepSpec, declared: Iterable[str] = ()) -> Step:
     for key in (*spec.options, *declared):
         if key in _PYTHON_INSTEAD:
             loop.refuse(f"a step of an async flow cannot have `{key}`", _PYTHON_INSTEAD[key])
+    _take_may_change(spec)
     if spec.options:
         # The step is compiled later, when the flow may have changed a list or a dict among the options.
         spec.options = snapshot(spec.options)
@@ -76,6 +78,26 @@ def create_step(spec: StepSpec, declared: Iterable[str] = ()) -> Step:
     if spec.is_signal:
         return SignalWait(loop, call)
     return Step(loop, call)
+
+
+def _take_may_change(spec: StepSpec) -> None:
+    """Move `arguments_may_change` from the options, which are compiled, to the spec. Refuse it where it is unsafe."""
+    options = spec.options
+    if isinstance(spec.target, Task):
+        options = spec.target.options() | options
+    may_change = options.get(MAY_CHANGE, False)
+    spec.options.pop(MAY_CHANGE, None)
+    if may_change is False:
+        return
+    loop = running_loop()
+    if may_change is not True:
+        loop.refuse(f"invalid `{MAY_CHANGE}`: {may_change!r:.80}", "use True or False")
+    hint = "to change such a call while runs need it, use `graft.patched`"
+    if not isinstance(spec.target, Task):
+        loop.refuse(f"`{spec.name}` cannot have `{MAY_CHANGE}`, which is only for tasks and inline steps", hint)
+    if options.get("effect") == "once":
+        loop.refuse(f"the `once` step `{spec.name}` cannot have `{MAY_CHANGE}`", hint)
+    spec.arguments_may_change = True
 
 
 def call_map(

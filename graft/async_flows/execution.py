@@ -72,20 +72,23 @@ class Execution:
         Raises Diverged or CoroutineOutdated, after which it must be closed, and the errors of its `Services`, after
         which it can continue.
         """
-        try:
-            self._read_page(page, until=lambda: False)
-        except Diverged as error:
-            # The entry is still unread. The page that is requested below starts with it, and has its details.
-            if not (error.needs_details and page.offers_details):
-                raise
+        other_releases = self._check.other_releases
+        if page.start == other_releases.next_removed:
+            other_releases.read_removed(page)
+        self._read_page(page, until=lambda: False)
         if self._consumed < page.length:
-            return Report("suspended", self._page_request())
+            return Report("suspended", self._page_request(self._consumed))
+        if page.has_removed and other_releases.next_removed is not None:
+            return Report("suspended", self._page_request(other_releases.next_removed))
 
         loop = self.loop
         loop.services.set_replaying(False)
         # After a retry, the function is expected to make the removed calls again, for events that it has seen.
         if not page.is_rewound:
             self._check.check_nothing_is_new()
+        if page.has_removed:
+            other_releases.check_approvals(is_rewound=page.is_rewound)
+            other_releases.find_repeats()
         if page.is_trial:
             self._check.check_sleeps_are_unchanged()
         return self._report(page)
@@ -102,7 +105,7 @@ class Execution:
         if call is not None and not isinstance(call, LoopTimer):
             return call.spec.closure
         if self._consumed < page.length:
-            return self._page_request()
+            return self._page_request(self._consumed)
         return None
 
     # Reading the journal
@@ -113,12 +116,24 @@ class Execution:
         if page.start > self._consumed:
             # The page was made for a cached coroutine that has read further than this one.
             return
-        with self.loop.running():
-            for entry in page.entries[self._consumed - page.start :]:
-                if until():
-                    break
-                self._read(entry)
-                self._consumed += 1
+        try:
+            with self.loop.running():
+                self._read_entries(page, until)
+        except Diverged as error:
+            # The entry is still unread. The page that is requested next starts with it, and has its details.
+            if not (error.needs_details and page.offers_details):
+                raise
+
+    def _read_entries(self, page: JournalPage, until: Callable[[], bool]) -> None:
+        for entry in page.entries[self._consumed - page.start :]:
+            if entry.kind != "call":
+                self._check.match_deferred_calls()
+            if until():
+                return
+            self._read(entry)
+            self._consumed += 1
+        if self._consumed >= page.length:
+            self._check.match_deferred_calls()
 
     def _read(self, entry: PageEntry) -> None:
         if entry.kind == "call":
@@ -170,8 +185,8 @@ class Execution:
 
     # Reporting
 
-    def _page_request(self) -> Activation:
-        return Activation(self._epoch, self._consumed, needs_page=True)
+    def _page_request(self, start: int) -> Activation:
+        return Activation(self._epoch, start, needs_page=True)
 
     def _report(self, page: JournalPage) -> Report:
         loop = self.loop

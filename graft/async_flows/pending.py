@@ -99,6 +99,9 @@ class StepCall(AwaitedCall):
     # The stored forms of its arguments. They are dropped once the call is recorded.
     arguments: dict[str, Any] = Factory(dict)
 
+    # The value of `NewCall.repeats`.
+    repeats: int = 0
+
 
 @define(eq=False, kw_only=True)
 class Sleep(AwaitedCall):

@@ -60,7 +60,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
             templates[digest] = msgspec.Raw(template)
             size += len(template)
         size += len(arguments)
-        calls.append(NewCall(replace(record, template=digest), msgspec.Raw(arguments), call.cancelled_at))
+        calls.append(NewCall(replace(record, template=digest), msgspec.Raw(arguments), call.cancelled_at, call.repeats))
 
     sent = loop.outbox.up_to(seen)
     notes = [note for note in (run.waiting_lines(), run.describe_failed_task()) if note]

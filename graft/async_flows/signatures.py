@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from graft.async_flows.current import running_loop
 from graft.usercode.functions import inspect_function
+from graft_dsl.python.recording import MAY_CHANGE
 
 
 class SplitCall(NamedTuple):
@@ -81,7 +82,9 @@ def split_keywords(kwargs: dict[str, Any], params: Collection[str], *, accepts_a
     from graft_dsl.grammar.keys import MODIFIERS  # lazy: most calls have no options
 
     if accepts_any:
-        options = [key for key in unknown if key.endswith("_") and (key == "name_" or key[:-1] in MODIFIERS)]
+        options = [
+            key for key in unknown if key.endswith("_") and (key[:-1] in ("name", MAY_CHANGE) or key[:-1] in MODIFIERS)
+        ]
         effect = kwargs["effect"] if "effect" in unknown else None
         if isinstance(effect, str) and effect == "once":
             problem = '`effect="once"` would be passed to the function\'s `**` parameter'

@@ -6,7 +6,7 @@ and sub-flows bypass the compiler. They are stored exactly, and the node reads t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
@@ -85,6 +85,9 @@ class StepSpec:
 
     undo: Undo | None = None
 
+    # True if a call that another release of an app has recorded matches this one whatever its arguments were.
+    arguments_may_change: bool = False
+
     @property
     def allows_pickle(self) -> bool:
         """True if the call or the task's decorator enables `pickle`."""
@@ -119,8 +122,8 @@ class StepSpec:
             return not self.target.is_async
         return self.has_python_type
 
-    def identity(self) -> str:
-        """Return what has to be equal on replay, besides the stored arguments.
+    def identity(self, names: Container[str] | None = None) -> str:
+        """Return what has to be equal on replay, besides the stored arguments. `names` selects among the secret ones.
 
         It is part of `Call.digest`, so this text must never change for a given step.
         """
@@ -131,7 +134,8 @@ class StepSpec:
             return fingerprint((self.target.verb.__name__, self.target.payload, options))
         # A flow file has no qualified name.
         name = getattr(self.target, "__qualname__", "")
-        return f"{name} {sorted(self.expressions.items())}"
+        expressions = [item for item in sorted(self.expressions.items()) if names is None or item[0] in names]
+        return f"{name} {expressions}"
 
     def summary(self) -> str:
         """Describe a step that has no stored arguments, for messages."""

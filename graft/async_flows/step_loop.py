@@ -221,11 +221,8 @@ class StepLoop(FlowLoop):
         """Return the record of a call that starts now. Its template is compiled only if it has to be reported."""
         sleep_ms = 0
         if isinstance(call, StepCall):
-            arguments = _encode_sorted(call.arguments)
-            if b"by_value_" in arguments:
-                # The target of a task that was sent by value has the digest of its code, which an upgrade changes.
-                arguments = without_digests(arguments.decode()).encode()
-            digest = digest_of(call.spec.identity().encode(errors="replace") + arguments)
+            arguments = encode_arguments(call.arguments)
+            digest = call_digest(call.spec.identity(), arguments)
             summary = _summarize(call.arguments, len(arguments)) or call.spec.summary()
         else:
             # Rounding first keeps the error of a float from adding a millisecond.
@@ -329,6 +326,20 @@ def current_task(caller: str) -> tuple[StepLoop, Task]:
         return loop, task
     hint = "call it in an `async def` that has `@flow`; in a task, use what Trio, asyncio or Python provides"
     raise UsageError(f"`{caller}` was called outside an async flow", hint=hint)
+
+
+def encode_arguments(arguments: dict[str, Any]) -> bytes:
+    """Return stored arguments in the form that `call_digest` hashes."""
+    data = _encode_sorted(arguments)
+    if b"by_value_" in data:
+        # The target of a task that was sent by value has the digest of its code, which an upgrade changes.
+        return without_digests(data.decode()).encode()
+    return data
+
+
+def call_digest(identity: str, arguments: bytes) -> int:
+    """Return the `Call.digest` of a step, given its `StepSpec.identity` and its encoded arguments."""
+    return digest_of(identity.encode(errors="replace") + arguments)
 
 
 def digest_of(data: bytes) -> int:

@@ -178,7 +178,8 @@ def test_an_invalid_option_is_refused(target, option, message):
 
 
 def test_the_typed_options_are_those_of_the_grammar():
-    assert set(StepOptions.__annotations__) == {f"{key}_" if keyword.iskeyword(key) else key for key in OPTIONS}
+    compiled = set(StepOptions.__annotations__) - {"arguments_may_change"}
+    assert compiled == {f"{key}_" if keyword.iskeyword(key) else key for key in OPTIONS}
 
 
 def test_each_inline_option_has_an_overload():

@@ -14,12 +14,13 @@ Table = Mapping[str, Any]
 
 
 class StepOptions(TypedDict, total=False):
-    """The keywords of `using`: `name`, and the keys that `graft_dsl.grammar.keys` allows on a task.
+    """The keywords of `using`: `name`, `arguments_may_change`, and a task's keys in `graft_dsl.grammar.keys`.
 
     The compiler validates the values, and rejects the options that do not apply to a sub-flow or in an async flow.
     """
 
     affinity: str | Table
+    arguments_may_change: bool
     artifacts: Any
     as_: str
     cache: Duration | Table

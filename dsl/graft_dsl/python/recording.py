@@ -23,6 +23,9 @@ from graft_dsl.python.snapshots import snapshot
 MAX_STEPS: Final = 20_000
 """Stops an infinite loop in about a second."""
 
+MAY_CHANGE: Final = "arguments_may_change"
+"""The option of a task that concerns only the replay of async flows, and is no part of a plan."""
+
 
 @frozen(eq=False)
 class CallSite:
@@ -175,6 +178,9 @@ class Recording:
         name = self._unique_name(sanitize_name(default)) if name is None else name
         self._names.setdefault(name, 1)
         node = RecordedNode(name, kind, payload, call_site(), self.block, **more)
+        if kind == "python":
+            node.keys.pop(MAY_CHANGE, None)
+            node.kwargs.pop(f"{MAY_CHANGE}_", None)
         (self.block.finals if self.is_final else self.block.nodes).append(node)
         return node
 

@@ -12,7 +12,7 @@ from graft.plan.calls import Call
 class CallTable:
     """The calls that have started and not finished.
 
-    Invariant: each is either in `unrecorded` or in `recorded`. Only `match` moves one, on a `call` entry of the
+    Invariant: each is either in `unrecorded` or in `recorded`. Only `pair` moves one, on a `call` entry of the
     journal. Reporting a call in an activation does not, because that outcome may be lost.
     """
 
@@ -45,11 +45,9 @@ class CallTable:
         if call.ordinal:
             self.unrecorded_cancels[call.ordinal] = position
 
-    def match(self, recorded: Call, ordinal: int, path: str) -> bool:
-        """Pair a call in the journal with one that the function has made. Return False if it has made no such call."""
-        call = self.unrecorded.take(recorded)
-        if call is None:
-            return False
+    def pair(self, call: PendingCall, recorded: Call, ordinal: int, path: str) -> None:
+        """Pair an unrecorded call of the function with a call in the journal."""
+        self.unrecorded.remove(call)
         call.ordinal = ordinal
         call.path = path
         self.recorded[ordinal] = call
@@ -63,7 +61,6 @@ class CallTable:
             call.delay.until += (recorded.sleep_ms - call.started.sleep_ms) / 1000
             call.delay.replayed_ms = call.started.sleep_ms
             call.record = recorded
-        return True
 
     def match_cancellation(self, ordinal: int) -> bool:
         """Pair a cancellation in the journal with the function's. Return False if it has not cancelled that call."""

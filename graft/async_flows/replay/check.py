@@ -10,6 +10,8 @@ A replay has *diverged* in two cases:
 A recorded call also fails to match if JSON that the flow has received now stands for another enum member or field
 (`graft.async_flows.values.converted_names`).
 
+In an app, a call of another release may match although its arguments differ (`releases`).
+
 Nothing is recorded for a replay that has diverged. `graft.engine.calls.settle` then parks the function, or fails it.
 """
 
@@ -19,6 +21,7 @@ from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.divergence import Diverged
+from graft.async_flows.replay.releases import OtherReleases
 from graft.async_flows.step_loop import StepLoop
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry
@@ -26,12 +29,13 @@ from graft.statuses import CANCELLED_BY_FLOW
 
 
 class ReplayCheck:
-    """The checks for one execution. Each method raises Diverged, and then has changed no call."""
+    """The checks for one execution. Each method raises Diverged, and can then be repeated."""
 
     def __init__(self, loop: StepLoop, run: FlowRun) -> None:
         self._loop = loop
         self._calls = loop.calls
         self._run = run
+        self.other_releases = OtherReleases(loop)
         # The values of `Call.python` so far. A change of version may explain a divergence.
         self._pythons: set[int] = set()
 
@@ -45,8 +49,20 @@ class ReplayCheck:
         change = self._loop.converted_names.find_change(recorded.names)
         if change is not None:
             raise divergence.renamed(*change)
-        if not self._calls.match(recorded, entry.ordinal, entry.path):
+        call = self._calls.unrecorded.find(recorded)
+        if call is not None:
+            self._calls.pair(call, recorded, entry.ordinal, entry.path)
+        elif entry.details is not None and self.other_releases.has_made(recorded):
+            self.other_releases.defer(entry)
+        else:
             raise self._unmatched(recorded, entry.details)
+        self.other_releases.note_entry(entry.ordinal, call)
+
+    def match_deferred_calls(self) -> None:
+        """Pair the calls of other releases that `match_call` has left. No `call` entry must follow them directly."""
+        unmatched = self.other_releases.pair_deferred()
+        if unmatched is not None:
+            raise self._unmatched(unmatched.call, unmatched.details)
 
     def match_cancellation(self, entry: PageEntry) -> None:
         """Pair a `cancel` entry with a cancellation by the function."""

@@ -32,6 +32,8 @@ class UnrecordedCalls(Generic[T]):
         self._calls: dict[int, _Entry[T]] = {}
         # The numbers of the calls that have each key. The inner dicts are ordered sets, and are never empty.
         self._numbers: dict[Hashable, dict[int, None]] = {}
+        # The number of each item's call.
+        self._number_of: dict[T, int] = {}
         self._next_number = 0
 
     def __iter__(self) -> Iterator[T]:
@@ -43,14 +45,15 @@ class UnrecordedCalls(Generic[T]):
         self._next_number += 1
         keys = _keys(call, is_timer=is_timer)
         self._calls[number] = _Entry(call, item, keys)
+        self._number_of[item] = number
         for key in keys:
             self._numbers.setdefault(key, {})[number] = None
 
-    def take(self, recorded: Call) -> T | None:
-        """Remove the call that best matches a recorded one, and return its item. Return None if none matches."""
+    def find(self, recorded: Call) -> T | None:
+        """Return the item of the call that best matches a recorded one, or None if none matches."""
         for key in _keys(recorded, is_timer=not recorded.template):
             if key in self._numbers:
-                return self._remove(next(iter(self._numbers[key])))
+                return self._calls[next(iter(self._numbers[key]))].item
         return None
 
     def closest(self, recorded: Call) -> T | None:
@@ -66,14 +69,15 @@ class UnrecordedCalls(Generic[T]):
     def clear(self) -> None:
         self._calls.clear()
         self._numbers.clear()
+        self._number_of.clear()
 
-    def _remove(self, number: int) -> T:
+    def remove(self, item: T) -> None:
+        number = self._number_of.pop(item)
         entry = self._calls.pop(number)
         for key in entry.keys:
             del self._numbers[key][number]
             if not self._numbers[key]:
                 del self._numbers[key]
-        return entry.item
 
 
 def _keys(call: Call, *, is_timer: bool) -> list[Hashable]:
