@@ -58,7 +58,6 @@ RPCS: Final = {
     "uncache": Rpc("Workflows", "Uncache"),
     # Replay checks
     "check_run": Rpc("Workflows", "CheckRun", since=APPS_SINCE, is_slow=True),
-    "app_runs": Rpc("Workflows", "AppRuns", since=APPS_SINCE),
     "replay_outline": Rpc("Workflows", "OutlineReplay", since=APPS_SINCE),
     "trial_input": Rpc("Workflows", "ReadTrial", since=APPS_SINCE),
     # Schedules

@@ -11,7 +11,7 @@ import msgspec
 
 from graft.api.bundles import split_base
 from graft.calendars import check_schedule, local_time, scheduled_date
-from graft.errors import ExpressionError, InvalidParams, PlanError, UsageError
+from graft.errors import ExpressionError, InvalidParams, PlanError, RunConflict, UsageError
 from graft.expressions import compile_tree, evaluate
 from graft.ids import RUN_ID
 from graft.plan import Param, Plan
@@ -45,6 +45,22 @@ def validate_base(base: str) -> str:
         hint = "write `app:NAME/RELEASE`, or an absolute path for a directory with this name"
         raise UsageError(f"{base[:80]!r} does not name a release of an app", hint=hint)
     return base
+
+
+def check_upgrade_base(run_id: str, own: str, new: str) -> None:
+    """Raise RunConflict for an upgrade from the base `own` to `new` that would take a run into or out of an app."""
+    before = split_app_base(own)
+    after = split_app_base(new)
+    if before is not None and (after is None or after.app != before.app):
+        raise RunConflict(
+            f"run {run_id} belongs to the app {before.app}, so it cannot be upgraded to other code",
+            hint=f"`graft upgrade {run_id}` moves it to the app's current release",
+        )
+    if before is None and after is not None:
+        raise RunConflict(
+            f"run {run_id} was not started by the app {after.app}, so it cannot be upgraded to that",
+            hint="let it finish with the code that it has, or cancel it and start a new run",
+        )
 
 
 def refuse_app_base(base: Path | str) -> None:

@@ -64,6 +64,18 @@ async def unfinished_runs(reader: RunReader, flow: str) -> list[str]:
     return []
 
 
+async def unfinished_app_runs(reader: RunReader, app: str) -> list[str]:
+    """Return the ids of an app's unfinished runs and hooks, oldest first. Raises UnknownFlow for an unknown app."""
+    async with aclosing(reader.find(RunQuery(hooks=True, live=True))) as runs:
+        run_ids = [run.run_id async for run in runs if run.app == app]
+    if not run_ids and not any(known.name == app for known in await reader.apps()):
+        raise UnknownFlow(
+            f"the app {app} has never run at this location",
+            hint="check the name, --server, --data and --namespace; before its first release, an app has no runs",
+        )
+    return run_ids[::-1]
+
+
 async def check_runs(run_ids: Sequence[str], check: Callable[[str], Awaitable[RunCheck]], limit: int) -> list[RunCheck]:
     """Check up to `limit` runs at a time, and return their verdicts in order. Raises one of `FATAL_ERRORS`."""
     verdicts: dict[str, RunCheck] = {}

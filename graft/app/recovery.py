@@ -127,13 +127,15 @@ async def preview_upgrade(
 
 async def check_upgrade(
     engine: Service, run_id: str, plan: Plan, base: str, keep: tuple[str, ...], *, path: str | None, force: bool
-) -> None:
-    """Raise the error that the checks of an upgrade would, without changing the run."""
+) -> str:
+    """Raise the error that the checks of an upgrade would, without changing the run. Describe an app's move."""
     try:
         await engine.submit(Upgrade(run_id, plan, base, keep, "", DRY_RUN, path, force))
     except RunConflict as error:
         if error.code != ErrorCode.DRY_RUN_PASSED:
             raise
+        return error.hint or ""
+    return ""
 
 
 async def upgrade_run(

@@ -18,6 +18,7 @@ from graft.api.bundles import split_base
 from graft.api.json_records import walk_steps
 from graft.api.operations import Resume, Retry, Upgrade
 from graft.api.runs import is_in_step
+from graft.api.validation import check_upgrade_base
 from graft.app.analysis.retry_preview import (
     RetryPreview,
     check_retry,
@@ -35,6 +36,7 @@ from graft.errors import RunConflict
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.plan.actions import PythonAction
+from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.statuses import FINAL, MANUAL
 
@@ -93,6 +95,9 @@ async def find_target(
     deployment = await reader.deployment(run.name, version)
     if uses_version(run, deployment.content):
         return None
+    check_upgrade_base(run.run_id, run.flow_base, deployment.content.base)
+    if split_app_base(run.flow_base) is not None:  # It keeps its plan, and has no files to compare.
+        return Target(deployment.number, evolve(deployment.content, plan=run.plan), StaleSteps((), ()))
     # The finished calls of an async flow never rerun.
     has_results = not is_async(run.plan.root) and any(step.status == "succeeded" for step in walk_steps(run.steps))
     stale = await find_stale(run, deployment.content) if has_results else StaleSteps((), ())
@@ -106,16 +111,19 @@ async def preview_on_version(reader: RunReader, run: RunView, path: str | None, 
         preview = await preview_retry(reader, run, path)
         notice = versions.describe(run.name)
         warnings = [f"{notice[0].upper()}{notice[1:]}."] if versions.can_upgrade else []
+        if versions.new_release:
+            warnings.append(f"The run moves to the current release, {versions.new_release}.")
     else:
         migration = plan_migration(run, target.content.plan, target.stale.reasons)
         preview = await preview_retry(reader, run, path, migration)
         warnings = list(_kept_result_warnings(run, target, preview))
         warnings += await _data_file_warnings(reader, run, target, preview)
         warnings += await _param_warnings(reader, run, target, versions.own)
+    plain_version = versions.current if versions.new_release else versions.own
     return evolve(
         preview,
         flow=run.name,
-        version=target.number if target else versions.own,
+        version=target.number if target else plain_version,
         run_version=versions.own,
         current_version=versions.current,
         warnings=warnings + preview.warnings,
@@ -221,6 +229,8 @@ async def prepare_retry(reader: RunReader, *, run: str, step: str | None, upgrad
     if versions.can_upgrade:
         command = f"graft retry {run_id}{f' --from {quote(path)}' if path else ''} --upgrade{flags}"
         lines += [f"  {versions.describe(view.name)}", f"    to use version {versions.current}: {command}"]
+    if versions.new_release:
+        lines.append(f"  moves to the current release, {versions.new_release}")
     if not (versions.can_upgrade and versions.own):  # otherwise the edits have probably been deployed
         lines += await describe_python_changes(reader, view)
     return PreparedRetry(run_id, path, None, lines)

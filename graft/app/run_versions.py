@@ -13,6 +13,7 @@ from attrs import frozen
 
 from graft.errors import TOO_OLD, PlanError, Rejected, UnknownFlow
 from graft.ids import HOOK_MARK
+from graft.plan.apps import split_app_base
 from graft.plan.migration import align_plan
 from graft.usercode.environments.flow_base import is_same_base
 
@@ -28,10 +29,13 @@ class RunVersions:
 
     own: int | None = None
     current: int | None = None
+    # For an app's run, the current release if that is not its own. Every retry moves the run there.
+    new_release: str = ""
 
     @property
     def can_upgrade(self) -> bool:
-        return self.current not in (None, self.own)
+        """True if a plain retry ignores the current version."""
+        return self.current not in (None, self.own) and not self.new_release
 
     def describe(self, flow: str) -> str:
         """Report that a plain retry ignores the current version."""
@@ -41,6 +45,8 @@ class RunVersions:
 
 def uses_version(run: RunView, version: Deploy) -> bool:
     """Return whether an upgrade to `version` would leave the run's plan and files as they are."""
+    if split_app_base(run.flow_base) is not None:  # It keeps its plan in any case.
+        return version.base == run.flow_base
     with suppress(PlanError):
         return is_same_base(version.base, run.flow_base) and align_plan(run.plan, version.plan) == run.plan
     return False
@@ -58,6 +64,11 @@ async def read_versions(reader: RunReader, run: RunView) -> RunVersions:
         if error.reason != TOO_OLD:
             raise
         return RunVersions()
+    own_release = split_app_base(run.flow_base)
+    release = split_app_base(current.content.base)
+    if (own_release and own_release.app) != (release and release.app):  # No upgrade leads into or out of an app.
+        return RunVersions()
+    new_release = release.release if release is not None and release != own_release else ""
     for version in sorted(current.versions, key=lambda version: version.number != current.number):
         if not is_same_base(version.base, run.flow_base):
             continue
@@ -65,5 +76,5 @@ async def read_versions(reader: RunReader, run: RunView) -> RunVersions:
             if version.plan_hash == run.plan_hash or uses_version(
                 run, (await reader.deployment(run.name, version.number)).content
             ):
-                return RunVersions(version.number, current.number)
-    return RunVersions(None, current.number)
+                return RunVersions(version.number, current.number, new_release)
+    return RunVersions(None, current.number, new_release)

@@ -89,7 +89,7 @@ class Execution:
         if page.has_removed:
             other_releases.check_approvals(is_rewound=page.is_rewound)
             other_releases.find_repeats()
-        if page.is_trial:
+        if page.is_upgrade:
             self._check.check_sleeps_are_unchanged()
         return self._report(page)
 

@@ -23,7 +23,6 @@ SHARED_MODULES = {
     "cancel": "pause",
     "retry": "resume",
     "resolve": "resume",
-    "upgrade": "resume",
     "events": "logs",
     "export": "fmt",
     "prune": "rm",

@@ -687,6 +687,8 @@ class Client:
     ) -> None:
         """Migrate a run to a new version of its flow. Unchanged nodes keep their results.
 
+        An app's run keeps its plan, and can move only to the current release: pass the `flow_base` that it has.
+
         Args:
             plan: The new version.
             base: The new flow directory or bundle. By default, it stays the same.
@@ -845,10 +847,6 @@ class Client:
         """
         encoded = b"" if plan is None else encode(plan)
         return cast("RunCheck", await self._request("check_run", run_id=run_id, plan=encoded, base=base))
-
-    @remote
-    async def app_runs(self, app: str) -> Sequence[str]:
-        """List the ids of an app's unfinished runs and hooks. Raises UnknownFlow if the app has never run here."""
 
     @remote
     async def replay_outline(self, run_id: str) -> ReplayOutline:

@@ -108,16 +108,11 @@ class GuestProcess:
 
     def _resolve(self, action: PythonAction) -> PythonFunction:
         try:
-            function = self.app_code.resolve(action.target)
+            return self.app_code.resolve_action(action)
         except TargetProblem as problem:
             failure = StepFailure(REPLAY, problem.message, problem.hint)
             failure.exception = problem.__cause__
             raise failure from None
-        is_flow = action.role in ("flow", "inline")
-        if is_flow != (function.flow is not None):
-            expected = "an async flow" if is_flow else "a task"
-            raise StepFailure(REPLAY, f"in this release, `{action.target}` is not {expected}")
-        return function
 
     def adopt_flow(self, host: FlowHost) -> None:
         host.step.guest = self._guest

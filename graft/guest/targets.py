@@ -27,8 +27,8 @@ from types import FunctionType
 from typing import Any, Final
 
 from graft.errors import UsageError
-from graft.guest.refusals import check_plan, with_attached
-from graft.plan import Node, Plan
+from graft.guest.refusals import check_plan
+from graft.plan import Plan
 from graft.plan.actions import PythonAction
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, split_target
@@ -75,11 +75,14 @@ class Targets:
             self._inspected[target] = known
         return known[1]
 
-    def check_node(self, node: Node) -> None:
-        """Resolve the targets of a node, its check and its undo, and call none of them. Raises TargetProblem."""
-        for part in with_attached(node):
-            if isinstance(part.action, PythonAction) and part.action.role != "inline":
-                self.resolve(part.action.target)
+    def resolve_action(self, action: PythonAction) -> PythonFunction:
+        """Return the function of a stored action. Raises TargetProblem, also if it is no longer of the same kind."""
+        function = self.resolve(action.target)
+        is_flow = action.role in ("flow", "inline")
+        if is_flow != (function.flow is not None):
+            expected = "an async flow" if is_flow else "a task"
+            raise TargetProblem(f"in this release, `{action.target}` is not {expected}", type="python.TypeError")
+        return function
 
     def check_plan(self, plan: Plan) -> None:
         """Raise UsageError if a plan that was compiled at run time has an option that an app refuses."""

@@ -376,8 +376,10 @@ class JournalPage(msgspec.Struct):
     # True if the member sets `PageEntry.details` when an activation requests a page that starts with a call.
     # It sets them for that call and, in an app, for all the others in the page.
     offers_details: bool = False
-    # True if the replay checks an upgrade. A change that would have no effect is then a divergence too.
+    # True if the replay is only a check, whose outcome is not recorded.
     is_trial: bool = False
+    # True if that check is for the upgrade of a flow. A change that would have no effect is then a divergence too.
+    is_upgrade: bool = False
     # The stored id of the run, which includes its namespace.
     run_id: str = ""
     # The name of the run's flow, without the namespace.

@@ -342,11 +342,12 @@ class LocalService(StateReader):
                 await runs.resume(run_id, by=user)
             case operations.Retry(run_id, path, reason, force):
                 self._check_flow_directory(run_id)
-                await runs.retry(run_id, path, reason, force=force, by=user)
+                await runs.retry(run_id, path, reason, force=force, by=user, roles=roles)
             case operations.Upgrade(run_id, plan, base, keep, reason, data, path, force):
                 plan = self._confine(plan)
                 await self._accept_base(base)
-                await self._check_plan(plan, base, run_id)
+                if split_app_base(base) is None:
+                    await self._check_plan(plan, base, run_id)
                 await runs.upgrade(
                     run_id, plan, base, keep, reason, data=data, path=path, force=force, by=user, roles=roles
                 )

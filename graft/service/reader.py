@@ -225,9 +225,6 @@ class StateReader(ABC):
     async def inbox(self) -> Sequence[InboxItem]:
         return self._local(self._history.inbox(self._now(), self.namespace))
 
-    async def app_runs(self, app: str) -> Sequence[str]:
-        return self._local(self._history.replays.app_runs(self._stored(app), self.namespace))
-
     async def replay_outline(self, run_id: str) -> ReplayOutline:
         return self._history.replays.outline(self._stored(run_id))
 

@@ -15,6 +15,7 @@ from graft.engine.records import Run
 from graft.errors import ErrorCode, InvalidParams, RunConflict
 from graft.plan import ErrorRecord, Plan
 from graft.plan.apps import REPLAY, split_app_base
+from graft.plan.calls import decode_activation
 from graft.service.upgrades import plan_upgrade
 from graft.statuses import FINAL
 from graft.worker.assignment import Outcome
@@ -67,4 +68,5 @@ async def judge_trials(run_id: str, flows: Sequence[T], run_trial: Callable[[T],
         outcome = await run_trial(flow)
         if (error := trial_error(outcome)) is not None:
             return RunCheck(run_id, INCOMPATIBLE if outcome.status == "failed" else UNCHECKED, error)
+        old_branches.update(decode_activation(outcome.adds or b"").unpatched)
     return RunCheck(run_id, REPLAYED if flows else NO_HISTORY, old_branches=tuple(sorted(old_branches)))

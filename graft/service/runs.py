@@ -21,6 +21,7 @@ from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Message, Start, new_run_id
+from graft.api.validation import check_upgrade_base
 from graft.engine.commands import (
     AnswerWait,
     AppendAudit,
@@ -29,6 +30,7 @@ from graft.engine.commands import (
     ClearRun,
     FirstSignal,
     ForgetResults,
+    MoveRun,
     PauseRun,
     ResolveStep,
     RetryRun,
@@ -76,6 +78,7 @@ from graft.service.queries.history import RunReader
 from graft.service.queries.run_views import index_before
 from graft.service.queries.waits import WaitInspector
 from graft.service.receipts import Receipts
+from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
 from graft.service.upgrades import (
@@ -424,11 +427,22 @@ class Runs(RunReader):
             )
 
     async def retry(
-        self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False, by: str = ""
+        self,
+        run_id: str,
+        path: str | None = None,
+        reason: str = "",
+        *,
+        force: bool = False,
+        by: str = "",
+        roles: frozenset[str] | None = None,
     ) -> None:
-        """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget."""
+        """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget.
+
+        An app's run moves to the current release. That raises Denied if it could weaken an approval.
+        """
         run, host = self._run(run_id), self._host
         key = self._key(run, path)
+        check_move_approvals(host, run, by, roles)
         if run.status in FINAL:
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
         if path is None and not force:
@@ -471,6 +485,12 @@ class Runs(RunReader):
         """
         run, is_dry_run = self._run(run_id), data == DRY_RUN
         data = None if is_dry_run else data
+        check_upgrade_base(run.id, run.base, base)
+        if split_app_base(base) is not None:
+            if keep or data:
+                raise UsageError(f"run {run.id} belongs to an app, so it keeps its plan and all its results")
+            await self._move(run, base, reason, path, force=force, by=by, roles=roles, is_dry_run=is_dry_run)
+            return
         if path is not None and self._host.driver.version < (since := UpgradeRun.field_versions["from_step"]):
             raise too_old(self._host.driver.version, since)
         from_step, attribution = None if path is None else self._key(run, path)[1:], format_attribution(by, reason)
@@ -498,6 +518,43 @@ class Runs(RunReader):
             if any(step.status == "uncertain" and step.job and step.ending for step in self._steps_of(run)):
                 hint = f"see `graft explain {run_id}`; once the step is resolved, repeat the upgrade"
                 raise RunConflict(f"a job of run {run_id} has to stop, and that could not be confirmed", hint=hint)
+
+    async def _move(
+        self,
+        run: Run,
+        base: str,
+        reason: str,
+        path: str | None,
+        *,
+        force: bool,
+        by: str,
+        roles: frozenset[str] | None,
+        is_dry_run: bool,
+    ) -> None:
+        """Upgrade an app's run to the current release, which `base` names unless it is the run's own."""
+        host = self._host
+        current = current_base(host, run)
+        if base not in (run.base, current):
+            raise RunConflict(f"run {run.id} can move only to the current release, {current}, and not to {base}")
+        hint = f"use `graft retry {run.id}` to run steps again"
+        if current == run.base:
+            raise RunConflict(f"run {run.id} already uses the current release", hint=hint, code=ErrorCode.SAME_PLAN)
+        if run.status == "succeeded" and path is None:
+            raise RunConflict(f"run {run.id} succeeded, and a move would run nothing again", hint=hint)
+        if run.status not in FINAL and path is not None:
+            raise RunConflict(f"run {run.id} has not finished, so it cannot be rerun from {path}")
+        check_move_approvals(host, run, by, roles)
+        # The engine's record changes in place, and the run may be retried during the replay.
+        was_finished = run.status in FINAL
+        generation = run.generation
+        preview = await check_move_replay(host, run, None if path is None else self._key(run, path)[1:])
+        if is_dry_run:
+            raise RunConflict(DRY_RUN_PASSED, hint=preview, code=ErrorCode.DRY_RUN_PASSED)
+        if was_finished:
+            await self.retry(run.id, path, reason, force=force, by=by, roles=roles)
+            return
+        command = MoveRun(run.no, generation, format_attribution(by, reason), **host.stamp())
+        self._raise_if_rejected((await host.submitter.request(command)).refused, run, took_effect=False)
 
     async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck:
         """Replay an unfinished run with its own code, or with that of `plan` and `base`, and record nothing."""

@@ -110,6 +110,11 @@ def called_plans(values: Values, scopes: Iterable[Scope]) -> Iterator[Plan]:
     return (template.plan for journal in journals for template in journal.templates.values())
 
 
+def has_restricted_approval(plan: Plan) -> bool:
+    """Return whether a plan has an approval that only some users may answer."""
+    return any(_restricted(plan, plan.root, ()))
+
+
 def check_async_approvals(called: Iterable[Plan], caller: str, roles: frozenset[str] | None) -> None:
     """Raise Denied unless `caller` may change the code of an async flow that has made these calls."""
     if roles is not None and "operator" not in roles:

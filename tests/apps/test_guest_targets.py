@@ -8,7 +8,6 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from attrs import evolve
 from msgspec.structs import replace
 from pydantic import PositiveInt
 
@@ -17,7 +16,6 @@ from graft.app.flows.flow_objects import compile_in_process
 from graft.errors import UsageError
 from graft.guest.refusals import check_plan
 from graft.guest.targets import Targets
-from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.records import Cache
 from graft.usercode import TargetProblem
@@ -140,13 +138,6 @@ async def test_a_script_that_is_also_imported_gets_the_classes_of_the_imported_c
         bench.values["cart"] = Encoder(None).exact(Cart(1))
         arguments = ("dict", (("const", "cart"), ("var", "cart")))
         assert value(await bench.do(PythonAction(f"{__name__}:is_cart", arguments, role="call"))) is True
-
-
-def test_checking_a_node_resolves_its_undo():
-    node = Node("pay", PythonAction(f"{__name__}:charge"))
-    Targets({}).check_node(node)
-    with pytest.raises(TargetProblem, match="no function `refund`"):
-        Targets({}).check_node(evolve(node, undo=Node("undo", PythonAction(f"{__name__}:refund"))))
 
 
 async def test_a_module_is_imported_when_it_is_first_needed(tmp_path, monkeypatch):

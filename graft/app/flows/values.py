@@ -64,13 +64,18 @@ def load_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:
 
 async def download_payloads(source: RunReader, stored: Any, directory: Path) -> None:
     """Copy the payloads of a stored value that `directory` lacks. Raises StorageError."""
-    import trio
-
     blobs = BlobDirectory(directory)
     for body in tags_in(stored) if has_tags(stored) else ():
         if "blob" in body and not blobs.has(sha256 := body["blob"]["sha256"]):
-            with closing(blobs.create()) as writer:
-                async with aclosing(source.file(sha256)) as chunks:
-                    async for chunk in chunks:
-                        await trio.to_thread.run_sync(writer.write, chunk)
-                await trio.to_thread.run_sync(writer.commit, sha256)
+            await download_blob(source, sha256, blobs)
+
+
+async def download_blob(source: RunReader, sha256: str, blobs: BlobDirectory) -> None:
+    """Copy a stored file. Raises StorageError."""
+    import trio
+
+    with closing(blobs.create()) as writer:
+        async with aclosing(source.file(sha256)) as chunks:
+            async for chunk in chunks:
+                await trio.to_thread.run_sync(writer.write, chunk)
+        await trio.to_thread.run_sync(writer.commit, sha256)

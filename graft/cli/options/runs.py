@@ -72,6 +72,11 @@ def _completed_location(ctx: click.Context) -> Location:
     return Location(str(data), namespace=ctx.params.get("namespace") or DEFAULT_NAMESPACE)
 
 
+force_option = click.option(
+    "--force", is_flag=True, help="Retry an async flow although its cleanup may have reversed a step that is kept."
+)
+
+
 def run_argument(*, required: bool = True) -> Callable[[F], F]:
     """Add the RUN argument, passed as `run`."""
     return click.argument("run", metavar="RUN" if required else "[RUN]", required=required, type=RunName())

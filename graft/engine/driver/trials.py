@@ -23,6 +23,7 @@ from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordin
 from graft.engine.operations.rewind import rewind
 from graft.engine.records import NONE, UNDO, History, Scope, Step
 from graft.plan import ErrorRecord, Param, Plan
+from graft.plan.apps import split_app_base
 from graft.plan.calls import HISTORY_VERSION, JOURNAL, JournalPage
 from graft.plan.spilled import decode_stored
 from graft.statuses import FINAL
@@ -57,10 +58,12 @@ class _NewParams(NamedTuple):
 async def find_conflict(host: Host, plan: Plan, command: UpgradeRun) -> ErrorRecord | None:
     """Return the error of the first async flow that could not replay its history after an upgrade."""
     base = command.base or host.values.run(command.run).base
+    # An app's run may also move by itself, so only what would park it counts.
+    is_upgrade = split_app_base(base) is None
     # The search ends before the first await, because the run may advance during a trial.
     replays = list(ContinuingScopes(host, plan, command).replays())
     for replay in replays:
-        outcome = await try_replay(host, replay, plan, base, command.params, is_upgrade=True)
+        outcome = await try_replay(host, replay, plan, base, command.params, is_upgrade=is_upgrade)
         if error := trial_error(outcome):
             return error
     return None
@@ -115,6 +118,7 @@ def trial_page(
     page = reader.page(replay.journal, replay.history, start, is_requested=start > 0)
     page.identity = identity
     page.is_trial = True
+    page.is_upgrade = is_upgrade
     return page
 
 

@@ -1,8 +1,8 @@
 """The reads with which another process checks that its code can continue the runs of an app.
 
 They keep no state and need no engine, so any member can serve each of them, and so can a data directory without an
-owner. A run may advance between two reads. Within an epoch its journal only grows, and another epoch has another
-identity, which makes the checking process replay from the start.
+owner. A run may advance between two reads. Within an epoch its journal only grows, and another epoch
+makes the checking process replay from the start.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.driver.trials import TrialLookup, current_replay, trial_page, unfinished_flows
 from graft.engine.records import NONE, UNDO, Run, Scope
 from graft.engine.undo import has_effect
-from graft.errors import RunConflict, UnknownFlow
-from graft.namespaces import belongs_to, unqualified
+from graft.errors import RunConflict
+from graft.namespaces import unqualified
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
@@ -38,22 +38,6 @@ class ReplayReader:
         self._values = values
         self._find_run = find_run
 
-    def app_runs(self, stored_app: str, namespace: str) -> list[str]:
-        """Return the ids of an app's unfinished runs and hooks, oldest first. Raises UnknownFlow for an unknown app."""
-        app = unqualified(stored_app)
-        runs = map(self._values.run, self._view.live_runs())
-        run_ids = [run.id for run in runs if _is_of_app(run.base, app) and belongs_to(namespace, run.id)]
-        if not run_ids and not self._has_flows(app, namespace):
-            raise UnknownFlow(
-                f"the app {app} has never run in the namespace {namespace} at this location",
-                hint="check --server, --data and --namespace; before the first release, there are no runs to check",
-            )
-        return run_ids
-
-    def _has_flows(self, app: str, namespace: str) -> bool:
-        deployments = (flow for flow in self._view.deployments() if belongs_to(namespace, flow.name))
-        return any(_is_of_app(version.base, app) for flow in deployments for version in flow.versions)
-
     def outline(self, run_id: str) -> ReplayOutline:
         """Return the flows to replay and the functions to look up. Raises RunConflict unless it is an app's run."""
         run = self._app_run(run_id)
@@ -70,8 +54,8 @@ class ReplayReader:
         if scope is None or scope.of != NONE or not self._values.graph(scope).is_async:
             raise RunConflict(f"run {run.id} has no async flow in scope {scope_no}", hint="repeat the check")
         replay = current_replay(self._values, scope)
-        identity = f"check/{scope.history is None}/{replay.history.epoch}"
-        page = trial_page(self._values, self._view, replay, min(start, len(replay.journal.entries)), identity)
+        identity = "check/unstarted" if scope.history is None else "check"
+        page = trial_page(self._values, self._view, replay, start, identity)
         lookup = TrialLookup(self._values, replay, page)
         block = replay.graph.block
         node = block.nodes[-1]
@@ -84,11 +68,6 @@ class ReplayReader:
         if split_app_base(run.base) is None:
             raise RunConflict(f"run {run.id} does not belong to an app")
         return run
-
-
-def _is_of_app(base: str, app: str) -> bool:
-    release = split_app_base(base)
-    return release is not None and release.app == app
 
 
 class _NeededFunctions:

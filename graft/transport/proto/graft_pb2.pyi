@@ -711,20 +711,6 @@ class CheckRunRequest(_message.Message):
     base: str
     def __init__(self, run_id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ...) -> None: ...
 
-class AppRunsRequest(_message.Message):
-    __slots__ = ("app", "read")
-    APP_FIELD_NUMBER: _ClassVar[int]
-    READ_FIELD_NUMBER: _ClassVar[int]
-    app: str
-    read: Read
-    def __init__(self, app: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
-
-class AppRunsReply(_message.Message):
-    __slots__ = ("run_ids",)
-    RUN_IDS_FIELD_NUMBER: _ClassVar[int]
-    run_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_ids: _Optional[_Iterable[str]] = ...) -> None: ...
-
 class TrialRequest(_message.Message):
     __slots__ = ("run_id", "scope", "start", "read")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]

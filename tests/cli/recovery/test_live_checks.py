@@ -1,10 +1,16 @@
-"""`graft check --live` of a flow, and what operators see of a run that no longer replays."""
+"""`graft check --live` and `graft upgrade --all` of a flow, and what operators see of a run that does not replay."""
 
 import json
+import sys
+from datetime import datetime, timedelta
 from pathlib import Path
+from types import ModuleType
+
+import pytest
 
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
+from tests.support.background import background_server
 
 FLOW = """\
 import graft
@@ -88,3 +94,73 @@ def test_a_wrong_name_or_location_is_an_error(graft, write):
         result = graft("check", *arguments, "--live")
         assert result.code == 2
         assert "is not deployed at this location, and has no runs there" in result.err
+
+
+def test_all_runs_are_upgraded_except_those_that_are_refused(graft):
+    write_flow()
+    start(graft, "blog.py:post", "r1", "r2", "r3")
+    write_flow(inner="name.replace('r2', 'R2')")
+    command = ("upgrade", "--all", "--to", "blog.py:post")
+
+    def outcomes(*flags):
+        result = graft(*command, "--json", *flags)
+        assert result.code == 1
+        return [json.loads(line)["outcome"] for line in result.out.splitlines()]
+
+    assert outcomes("--plan") == ["upgraded", "refused", "upgraded"]
+    result = graft(*command)
+    assert result.out.startswith("r1: upgraded\nr2: refused\n  run r2 was not upgraded: publish/flow: ")
+    assert "3 unfinished runs: 2 upgraded, 1 refused" in result.err
+    assert outcomes() == ["unchanged", "refused", "unchanged"]
+
+
+def test_all_runs_of_a_deployed_flow_are_upgraded_on_a_server(graft, write, tmp_path):
+    flow = "graft = 1\nname = 'gate'\nnodes.hold.wait = 'approval'\nnodes.done = {{ needs = ['hold'], value = {} }}\n"
+    flow += "outputs.done = '${{done.out}}'\n"
+    with background_server(tmp_path / "server") as address:
+        for version in (1, 2):
+            write("src/flow.toml", flow.format(version))
+            assert graft("deploy", "src", "--server", address).code == 0
+            assert graft("run", "gate", "--id", f"r{version}", "--server", address).code == 3
+        result = graft("upgrade", "--all", "--to", "gate", "--server", address)
+        assert (result.code, result.out) == (0, "r1: upgraded\n")
+        assert "1 upgraded, 1 already up to date" in result.err
+        assert graft("approve", "r1", "hold", "--server", address).code == 0
+        assert '"done":2' in graft("show", "r1", "--json", "--server", address).out
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((), "either RUN or --all"),
+        (("r", "--all"), "either RUN or --all"),
+        (("--all",), "either --to FLOW or --app NAME"),
+        (("r", "--app", "shop"), "--app needs --all"),
+        (("--all", "--app", "shop", "--from", "a"), "only unfinished ones"),
+        (("--all", "--app", "shop", "--keep", "a"), "not an app's"),
+    ],
+)
+def test_contradictory_options_of_an_upgrade_are_refused(graft, arguments, message):
+    result = graft("upgrade", *arguments)
+    assert result.code == 2
+    assert message in result.err
+
+
+def test_runs_that_a_library_upgrade_breaks_are_found_before_and_after_they_park(graft, write, monkeypatch, downtime):
+    library = ModuleType("slugs")
+    library.slug = str.lower
+    monkeypatch.setitem(sys.modules, "slugs", library)
+    write_flow(outer=LIBRARY_CALL)
+    start(graft, "blog.py:post", "r1")
+    library.slug = str.upper
+    result = graft("check", "post", "--live")
+    assert result.code == 1
+    assert '"the r1", and is now "THE R1"' in result.out
+    assert graft("runs", "--search", "does not match", "--json").out == ""
+
+    downtime(3600)
+    assert graft("signal", "r1", "go").code == 3
+    (run,) = map(json.loads, graft("runs", "--search", "does not match", "--json").out.splitlines())
+    (item,) = map(json.loads, graft("inbox", "--json").out.splitlines())
+    assert item["kind"] == "parked"
+    assert datetime.fromisoformat(item["since"]) - datetime.fromisoformat(run["started_at"]) >= timedelta(hours=1)

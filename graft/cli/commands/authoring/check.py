@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sys
+from contextlib import redirect_stdout, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from graft.api import exit_codes
 from graft.app.flows.executors import executor_warnings
 from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings
+from graft.app.flows.python_flows import python_target
 from graft.cli.options.common import outside_option
-from graft.cli.options.location import location_options
+from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.validators import without_validators
@@ -21,7 +23,10 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.replay_checks import RunCheck
     from graft.app.location import Location
+    from graft.guest.app import App
     from graft_dsl import Compiled
+
+NO_SUCH_FLOW: Final = "GR604"
 
 
 @click.command("check")
@@ -46,17 +51,76 @@ def command(
         raise UsageError("--live and --no-python are mutually exclusive")
     code = exit_codes.SUCCEEDED
     for target in flows:
-        compiled = None
         try:
-            if not (live and is_deployed_name(target)):
-                compiled = compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
-                _show_success(target, compiled, as_json)
+            subject = None if live and is_deployed_name(target) else _load(target, no_python, allow_outside)
+            for compiled_target, compiled in _compiled_flows(target, subject):
+                _show_success(compiled_target, compiled, as_json)
             if live:
-                code = max(code, _show_report(target, _check_flow_runs(target, compiled, location), as_json))
+                code = max(code, _show_report(target, _check_runs(target, subject, location), as_json))
         except GraftError as error:
             code = max(code, error.exit_code)
             _show_error(target, error, as_json)
     return code
+
+
+def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
+    """Compile a flow in another process or, if that finds another kind of object, import an app into this one."""
+    try:
+        return compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
+    except InvalidFlow as error:
+        named = python_target(target)
+        if named is None or not named.name or [diagnostic.code for diagnostic in error.diagnostics] != [NO_SUCH_FLOW]:
+            raise
+        from graft.guest.app import App
+        from graft.guest.loading import load_object
+
+        with suppress(UsageError), redirect_stdout(sys.stderr):
+            if isinstance(app := load_object(target), App):
+                return app
+        raise
+
+
+def _compiled_flows(target: str, subject: Compiled | App | None) -> list[tuple[str, Compiled]]:
+    """Return the flows to report on, by the names to show. Raises the errors for which an app could not be entered."""
+    from graft_dsl import Compiled
+
+    if subject is None:
+        return []
+    if isinstance(subject, Compiled):
+        return [(target, subject)]
+    from graft.app.flows.flow_objects import compile_object
+
+    with redirect_stdout(sys.stderr):
+        flows = [(f"{target}: {name}", compile_object(flow)) for name, flow in subject.flows.items()]
+        subject.offer()
+    return flows
+
+
+def _check_runs(target: str, subject: Compiled | App | None, location: Location) -> list[RunCheck]:
+    from graft_dsl import Compiled
+
+    if subject is None or isinstance(subject, Compiled):
+        return _check_flow_runs(target, subject, location)
+    location = with_app_location(click.get_current_context(), location, subject.location_arguments)
+    # The output of the app's flows must not mix with the report.
+    with redirect_stdout(sys.stderr):
+        return _check_app_runs(subject, location)
+
+
+def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
+    """Replay an app's unfinished runs in this process. A data directory is only read, so it needs no owner."""
+    from graft.cli.read_session import FLUSH_TIMEOUT_SECONDS, run_async, stored_runs
+    from graft.guest.replay_check import check_app_runs
+
+    async def main() -> list[RunCheck]:
+        guest = app.guest(None, is_guarded=True)
+        if location.is_remote:
+            async with location.client() as client:
+                return await check_app_runs(guest, client, location.namespace)
+        with stored_runs(location.data, FLUSH_TIMEOUT_SECONDS, namespace=location.namespace) as reader:
+            return await check_app_runs(guest, reader, location.namespace)
+
+    return run_async(main)
 
 
 def _check_flow_runs(target: str, compiled: Compiled | None, location: Location) -> list[RunCheck]:

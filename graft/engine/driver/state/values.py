@@ -234,7 +234,8 @@ class Values:
     @property
     def rules(self) -> int:
         """The version of the engine's rules that every member applies."""
-        return self._engine.state.meta.rules
+        # A reader of a data directory has an empty engine.
+        return self._engine.state.meta.rules or self._view.meta().rules
 
     def encrypt_params(self, run_id: str, block: Block, values: Mapping[str, Any]) -> dict[str, Any]:
         """Encrypt a flow's secret params. Raises UsageError if no key is configured."""

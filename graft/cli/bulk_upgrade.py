@@ -1,0 +1,79 @@
+"""The body and the output of `graft upgrade --all`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from graft.api import exit_codes
+from graft.app.bulk_upgrades import FINISHED, REFUSED, UNCHANGED, UPGRADED, BulkUpgrade, UpgradeResult, UpgradeTarget
+from graft.app.flows.deployments import flow_directory
+from graft.app.flows.validated_params import plan_for_cluster
+from graft.app.live_checks import unfinished_app_runs, unfinished_runs
+from graft.cli.render.terminal import note, out, out_json, warn
+from graft.formatting import counted
+from graft.plan.apps import split_app_base
+from graft.safe_text import plain_text
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from graft.api.protocol import Service
+    from graft_dsl import Compiled
+
+
+@frozen
+class BulkCommand:
+    """The options of the command. `flags` select the location in the commands that it suggests."""
+
+    keep: tuple[str, ...]
+    reason: str
+    flags: str
+    plan_only: bool
+    as_json: bool
+
+    async def upgrade_app(self, service: Service, app: str) -> int:
+        """Move an app's unfinished runs to its current release, and return the exit code."""
+        return await self._upgrade(service, await unfinished_app_runs(service, app), None)
+
+    async def upgrade_flow(self, service: Service, flow: Compiled, find_base: Callable[[], Awaitable[str]]) -> int:
+        """Move a flow's unfinished runs to `flow`, and return the exit code. `find_base` may upload its files."""
+        run_ids = await unfinished_runs(service, flow.plan.name)
+        if not run_ids:
+            return await self._upgrade(service, (), None)
+        plan = await plan_for_cluster(service, flow.plan, warn)
+        base = await find_base()
+        with TemporaryDirectory(prefix="graft-") as scratch:
+            directory = None
+            if split_app_base(base) is None:
+                directory = await flow_directory(service, str(flow.base), Path(scratch))
+            return await self._upgrade(service, run_ids, UpgradeTarget(plan, base, directory))
+
+    async def _upgrade(self, service: Service, run_ids: Sequence[str], target: UpgradeTarget | None) -> int:
+        labels = {
+            UPGRADED: "can be upgraded" if self.plan_only else "upgraded",
+            UNCHANGED: "already up to date",
+            FINISHED: "finished meanwhile",
+            REFUSED: "refused",
+        }
+        counts = Counter[str]()
+
+        def report(result: UpgradeResult) -> None:
+            counts[result.outcome] += 1
+            if self.as_json:
+                out_json({"run_id": result.run_id, "outcome": result.outcome, "notes": result.notes})
+            elif result.outcome in (UPGRADED, REFUSED):
+                out(plain_text("\n  ".join((f"{result.run_id}: {labels[result.outcome]}", *result.notes))))
+
+        upgrade = BulkUpgrade(service, target, self.keep, self.reason, self.flags, self.plan_only)
+        await upgrade.upgrade_all(run_ids, report)
+        totals = ", ".join(f"{counts[outcome]} {label}" for outcome, label in labels.items() if counts[outcome])
+        note(f"{counted(len(run_ids), 'unfinished run')}: {totals}" if totals else "no unfinished runs")
+        if counts[UPGRADED] and not self.plan_only and not service.is_remote and target and target.directory:
+            note(f"no process is running them: `graft resume RUN{self.flags}` continues one")
+        return exit_codes.FAILED if counts[REFUSED] else exit_codes.SUCCEEDED

@@ -1,0 +1,272 @@
+"""`graft upgrade`: move runs to a changed flow, or to the current release of their app."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+from attrs import evolve, frozen
+
+from graft.api import exit_codes
+from graft.api.operations import Resume
+from graft.api.validation import check_upgrade_base
+from graft.app.analysis.upgrade_preview import describe_upgrade
+from graft.app.data_directory import find_step
+from graft.app.flows.bundles import prepare_base
+from graft.app.flows.executors import choose_executor
+from graft.app.flows.loading import compile_flow, is_deployed_name
+from graft.app.interrupts import Interrupts
+from graft.app.location import Location
+from graft.app.recovery import (
+    check_upgrade,
+    find_stale_steps,
+    preview_upgrade,
+    upgrade_run,
+)
+from graft.app.runs import last_event, resolve_run_id
+from graft.cli.options.common import SingleUseOption, outside_option, reason_option
+from graft.cli.options.location import location_options
+from graft.cli.options.runs import StepName, bundle_option, continuing_options, force_option, run_argument
+from graft.cli.options.verbosity import Verbosity, verbosity_options
+from graft.cli.read_session import read
+from graft.cli.render.terminal import note, warn
+from graft.errors import UsageError
+from graft.plan.apps import split_app_base
+from graft.plan.calls import is_async
+from graft.statuses import MANUAL
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.api.runs import RunView
+    from graft_dsl import Compiled
+
+
+@click.command("upgrade")
+@run_argument(required=False)
+@click.option("--to", "target", cls=SingleUseOption, metavar="FLOW", help="The changed flow, as for `graft run`.")
+@click.option("--all", "every_run", is_flag=True, help="Move all unfinished runs of FLOW or of --app, without waiting.")
+@click.option("--app", cls=SingleUseOption, metavar="NAME", help="With --all: the app whose runs to move.")
+@click.option(
+    "--keep",
+    multiple=True,
+    metavar="NODE",
+    help="Treat NODE (a path) as unchanged and keep its result. May be repeated.",
+)
+@click.option("--executor", metavar="NAME", help="Move the remaining steps to this executor, as in `graft run`.")
+@click.option(
+    "--from",
+    "from_node",
+    cls=SingleUseOption,
+    type=StepName(),
+    metavar="NODE",
+    help="In a finished run, also rerun NODE (a path), as in `graft retry`.",
+)
+@force_option
+@reason_option()
+@continuing_options
+@outside_option
+@bundle_option
+@verbosity_options
+@location_options
+def upgrade(
+    run: str | None,
+    target: str | None,
+    every_run: bool,
+    app: str | None,
+    keep: tuple[str, ...],
+    executor: str | None,
+    from_node: str | None,
+    force: bool,
+    reason: str,
+    plan_only: bool,
+    no_wait: bool,
+    as_json: bool,
+    allow_outside: bool,
+    no_bundle: bool,
+    location: Location,
+    verbosity: Verbosity,
+) -> int:
+    """Move RUN to a changed flow and wait for it to finish.
+
+    Unchanged steps keep their results or keep running. Changed steps that have started are rerun, along with their
+    dependents. An async flow first replays its history with the new code, which may change only what follows.
+    The run can be active, paused, waiting or finished. Exit codes and Ctrl-C work as in `graft run`.
+
+    An app's run needs no --to: it moves to the current release. With --all, the exit code is 1 if any run is refused.
+    """
+    _check_upgrade_options(run, target, app, every_run=every_run, is_rerun=bool(from_node or force))
+    flow = None
+    if target is not None:
+        compiled = _load_target(location, target, allow_outside=allow_outside, no_bundle=no_bundle)
+        compiled = evolve(compiled, plan=choose_executor(compiled.plan, executor))
+        flow = _NewFlow(compiled, location, is_deployed=is_deployed_name(target), no_bundle=no_bundle)
+    if (flow is None or flow.is_of_app) and (keep or executor or no_bundle):
+        raise UsageError("--keep, --executor and --no-bundle need --to with a flow that is not an app's")
+    with Interrupts() as interrupts:
+        if run is None:
+            return _upgrade_all(location, interrupts, flow, app, keep, reason, plan_only=plan_only, as_json=as_json)
+        if plan_only and not from_node and flow is not None and not flow.needs_replay:
+            return _print_preview(location, run, flow.compiled, keep)
+        from graft.cli.session import attach_to_run, run_with_service
+
+        request = _UpgradeRequest(flow, keep, from_node, reason, location.flags, verbosity, force, plan_only)
+        moved: list[str] = []  # holds the run id once the upgrade is accepted
+
+        async def body(engine: Service) -> int:
+            since: int | None = None
+            if not moved:
+                run_id = await resolve_run_id(engine, run)
+                since = await request.submit(engine, await engine.get(run_id))
+                if plan_only:
+                    return exit_codes.SUCCEEDED
+                moved.append(run_id)
+            summary = await engine.summary(moved[0])
+            if summary.is_interrupted:  # resume only now, so that nothing runs under the old plan
+                await engine.submit(Resume(moved[0]))
+            elif summary.paused == MANUAL:
+                note(f"run {moved[0]} is still paused: `graft resume {moved[0]}{location.flags}` continues it")
+                return exit_codes.SUCCEEDED
+            attach = partial(attach_to_run, as_json=as_json, wait=not no_wait, since=since, verbosity=verbosity)
+            return await attach(engine, moved[0], interrupts, flags=location.flags)
+
+        return run_with_service(location, interrupts, body)
+
+
+def _check_upgrade_options(
+    run: str | None, target: str | None, app: str | None, *, every_run: bool, is_rerun: bool
+) -> None:
+    if every_run == (run is not None):
+        raise UsageError("specify either RUN or --all")
+    if not every_run:
+        if app is not None:
+            raise UsageError("--app needs --all", hint=f"`graft upgrade {run}` moves one run of an app")
+        return
+    if (target is None) == (app is None):
+        raise UsageError("--all needs either --to FLOW or --app NAME")
+    if is_rerun:
+        raise UsageError("--from and --force apply to a finished run, and --all moves only unfinished ones")
+
+
+@frozen
+class _NewFlow:
+    """The flow that `--to` names."""
+
+    compiled: Compiled
+    location: Location
+    is_deployed: bool
+    no_bundle: bool
+
+    @property
+    def is_of_app(self) -> bool:
+        return split_app_base(str(self.compiled.base)) is not None
+
+    @property
+    def needs_replay(self) -> bool:
+        """True if a preview needs a worker."""
+        return self.is_of_app or any(map(is_async, self.compiled.plan.blocks))
+
+    async def prepare_base(self, engine: Service, executor: str = "") -> str:
+        """Return the base for upgraded runs, after uploading or pinning the files. `executor` is that of the run."""
+        compiled = self.compiled
+        if self.is_deployed or self.is_of_app:
+            return str(compiled.base)
+        placed = evolve(compiled, plan=choose_executor(compiled.plan, compiled.plan.executor or executor))
+        return str(await prepare_base(engine, placed, self.location, note, no_bundle=self.no_bundle))
+
+
+@frozen
+class _UpgradeRequest:
+    """The upgrade of one run to `flow`, or else to the current release of its app."""
+
+    flow: _NewFlow | None
+    keep: tuple[str, ...]
+    from_node: str | None
+    reason: str
+    flags: str
+    verbosity: Verbosity
+    force: bool
+    plan_only: bool
+
+    async def submit(self, engine: Service, view: RunView) -> int:
+        """Describe the upgrade, and then check or apply it. Return the run's last event before that."""
+        from graft.app.analysis.upgrade_files import StaleSteps, stale_warning
+        from graft.app.flows.validated_params import plan_for_cluster
+
+        run_id = view.run_id
+        flow = self.flow
+        release = split_app_base(view.flow_base)
+        if flow is None and release is None:
+            raise UsageError(f"run {run_id} does not belong to an app", hint="name its changed flow with --to FLOW")
+        base = view.flow_base if flow is None else str(flow.compiled.base)
+        check_upgrade_base(run_id, view.flow_base, base)
+        path = None
+        if self.from_node is not None:
+            path = find_step(await engine.get(run_id, around=self.from_node), self.from_node)
+        rerun = [f"  also runs again: {path}, and what followed it"] if path else []
+
+        plan = view.plan
+        stale = StaleSteps((), ())
+        if flow is None or release is not None:
+            self.verbosity.announce([f"upgrade {run_id} ({view.name}) to the app's current release", *rerun])
+        else:
+            stale = await find_stale_steps(engine, view, flow.compiled, self.keep)
+            self.verbosity.announce([*describe_upgrade(view, flow.compiled.plan, self.keep, stale.reasons), *rerun])
+            for change in stale.kept:
+                note(stale_warning(change, run_id, self.flags))
+            base = await flow.prepare_base(engine, view.plan.executor)
+            plan = await plan_for_cluster(engine, flow.compiled.plan, warn)
+
+        since = await last_event(engine, run_id)
+        if self.plan_only:
+            move = await check_upgrade(engine, run_id, plan, base, self.keep, path=path, force=self.force)
+            note(move or "the new code matches the run's history")
+            return since
+        ignored = await upgrade_run(
+            engine, run_id, plan, base, self.keep, stale, self.reason, path=path, force=self.force
+        )
+        for change in ignored:
+            note(stale_warning(change, run_id, self.flags))
+        return since
+
+
+def _upgrade_all(
+    location: Location,
+    interrupts: Interrupts,
+    flow: _NewFlow | None,
+    app: str | None,
+    keep: tuple[str, ...],
+    reason: str,
+    *,
+    plan_only: bool,
+    as_json: bool,
+) -> int:
+    from graft.cli.bulk_upgrade import BulkCommand
+    from graft.cli.session import run_with_service
+
+    command = BulkCommand(keep, reason, location.flags, plan_only, as_json)
+
+    async def body(engine: Service) -> int:
+        if flow is None:
+            return await command.upgrade_app(engine, app or "")
+        return await command.upgrade_flow(engine, flow.compiled, partial(flow.prepare_base, engine))
+
+    return run_with_service(location, interrupts, body)
+
+
+def _print_preview(location: Location, run: str, compiled: Compiled, keep: tuple[str, ...]) -> int:
+    for line in read(location, lambda source: preview_upgrade(source, run, compiled, keep, location.flags)):
+        note(line)
+    return exit_codes.SUCCEEDED
+
+
+def _load_target(location: Location, name: str, *, allow_outside: bool, no_bundle: bool) -> Compiled:
+    """Compile a flow file, or load the current version of a deployed flow."""
+    if not is_deployed_name(name):
+        return compile_flow(name, allow_outside=allow_outside)
+    from graft.cli.options.deployed_flow import load_current
+
+    compiled = load_current(location, name)
+    if no_bundle:
+        raise UsageError("--no-bundle needs a flow file, not the name of a deployed flow")
+    return compiled
