@@ -186,7 +186,10 @@ class ClientCall:
 
     def _encode(self, requests: Sequence[Any]) -> bytes:
         payloads = (CODEC.encode(request, self._method.request) for request in requests)
-        return b"".join(framing.encode(payload, self._protocol.limits, may_compress=True) for payload in payloads)
+        may_compress = not self._method.is_incompressible
+        return b"".join(
+            framing.encode(payload, self._protocol.limits, may_compress=may_compress) for payload in payloads
+        )
 
     async def _write(self, data: bytes, *, end: bool = False) -> None:
         connection, h2, offset = self._connection, self._connection.h2, 0

@@ -31,7 +31,7 @@ class Method:
     server_streaming: bool
     callers: frozenset[str]  # roles
     mutates: bool
-    is_incompressible: bool  # replies are never compressed
+    is_incompressible: bool  # its messages are never compressed
     is_concurrent: bool  # streamed requests are handled concurrently, and replies may be out of order
     package: str = PACKAGE
 

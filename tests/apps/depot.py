@@ -2,7 +2,6 @@
 
 import hashlib
 import logging
-import threading
 from contextlib import contextmanager
 from types import SimpleNamespace
 
@@ -18,9 +17,7 @@ world = SimpleNamespace()
 
 @pytest.fixture(autouse=True)
 def fresh_world():
-    vars(world).update(steps=[], events=[], go=trio.Event(), thread_may_return=threading.Event())
-    yield
-    world.thread_may_return.set()
+    vars(world).update(steps=[], events=[], go=trio.Event(), may_return=trio.Event())
 
 
 def named(name):
@@ -70,10 +67,12 @@ async def was_paid():
 
 
 @task(effect="once", check=was_paid)
-def pay() -> str:
+async def pay() -> str:
+    """Ignore cancellation, as a thread does. A blocked thread would slow down `steady_clock`."""
     world.events.append("paying")
     is_first = world.events.count("paying") == 1
-    world.thread_may_return.wait()
+    with trio.CancelScope(shield=True):
+        await world.may_return.wait()
     world.events.append("declined" if is_first else "paid")
     return "declined" if is_first else "paid"
 
@@ -100,7 +99,7 @@ async def large(size: int) -> list:
     return [len(text), await digest(text)]
 
 
-@task(cache="1h")
+@task(cache={"ttl": "1h", "key": ["inputs"]})
 def produce_once(size: int) -> str:
     world.events.append("produced")
     return "c" * size

@@ -47,7 +47,7 @@ async def open_site(directory):
         try:
             yield member, member.client, workers
         finally:
-            world.thread_may_return.set()
+            world.may_return.set()
 
 
 def recorded_losses(member):
@@ -193,6 +193,15 @@ async def test_a_worker_cannot_report_on_an_attempt_that_it_was_not_given(tmp_pa
     assert reasons[-1] == "it sent an unknown attempt number"
 
 
+async def test_confirmations_of_unknown_attempts_are_ignored(tmp_path):
+    async with open_site(tmp_path) as (member, client, workers):
+        worker = await workers.start(member.connect())
+        (session,) = worker.attachment._state.sessions
+        session.send(app_wire.Ended([((number, number, number), number) for number in (-(1 << 62), -1, 0, 1, 1 << 62)]))
+        assert await result_of(client, await client.start_flow("chain")) == 8
+        assert worker.attachment._state.sessions == [session]
+
+
 # Leaving
 
 
@@ -253,7 +262,7 @@ async def test_attempts_are_not_returned_in_a_loop_while_the_slots_are_being_wit
         assert losses == [NO_WORKER]
 
 
-async def test_a_once_thread_that_outlasts_its_worker_is_not_reported_as_ended(tmp_path, monkeypatch):
+async def test_a_once_function_that_outlasts_its_worker_is_not_reported_as_ended(tmp_path, monkeypatch):
     monkeypatch.setattr(attachment, "CANCEL_SECONDS", 0.05)
     async with open_site(tmp_path) as (member, client, workers):
         worker = await workers.start(member.connect(), grace_ms=0)
@@ -298,7 +307,7 @@ async def test_a_negative_check_waits_until_the_worker_confirms_that_the_functio
             proxy.cut()
             await until(lambda: "checked" in world.events)
             await never(lambda: world.events.count("paying") > 1, 0.2)
-            world.thread_may_return.set()
+            world.may_return.set()
             assert await result_of(member.client, run_id) == "paid"  # the late result was ignored
             assert world.events == ["paying", "checked", "declined", "checked", "paying", "paid"]
 

@@ -30,7 +30,7 @@ async def open_cluster(directory, **settings):
             try:
                 yield field, serving, sorted(NAMES, key=lambda name: name != leader), client, workers
             finally:
-                world.thread_may_return.set()
+                world.may_return.set()
 
 
 def host_of(process):
@@ -49,7 +49,7 @@ async def test_a_worker_survives_the_loss_of_its_member_and_confirms_its_once_st
         assert worker.addresses != [field.address[names[0]]]
         await never(lambda: world.events.count("paying") > 1, 0.2)
         world.go.set()
-        world.thread_may_return.set()
+        world.may_return.set()
         assert await result_of(client, held) == 1
         assert await result_of(client, payment) == "paid"
         assert world.events.count("paid") == 1
@@ -70,6 +70,7 @@ async def test_a_stopping_member_hands_over_its_workers_and_keeps_their_running_
         await until(lambda: len(worker.addresses) == 1)
 
 
+@pytest.mark.release
 async def test_members_that_run_no_steps_serve_apps_and_exchange_their_values(tmp_path):
     size = 2 << 20
     async with open_cluster(tmp_path) as (field, serving, names, client, workers):
@@ -89,6 +90,7 @@ async def test_members_that_run_no_steps_serve_apps_and_exchange_their_values(tm
         assert await result_of(client, run_id) == [size, hashlib.sha256(b"ab" * (size // 2)).hexdigest()]
 
 
+@pytest.mark.release
 async def test_workers_avoid_a_standby_and_leave_a_drained_member(tmp_path):
     async with open_cluster(tmp_path) as (field, serving, names, client, workers):
         leader, drained, standby = names
@@ -101,6 +103,7 @@ async def test_workers_avoid_a_standby_and_leave_a_drained_member(tmp_path):
         assert await result_of(client, await client.start_flow("chain")) == 8
 
 
+@pytest.mark.release
 async def test_a_member_without_a_quorum_releases_its_workers(tmp_path):
     async with open_cluster(tmp_path) as (field, serving, names, client, workers):
         worker = await workers.start(partial(field.client, names[0], role="author"))

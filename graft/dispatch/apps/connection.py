@@ -20,6 +20,7 @@ from graft.engine.driver.environment import AttachedWorker
 from graft.errors import StorageError
 from graft.namespaces import qualify
 from graft.plan.apps import NO_WORKER, slot_kind
+from graft.plan.calls import is_function
 from graft.statuses import FINAL, LOST_MEMBER
 from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
@@ -48,7 +49,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             slot_kind(self._app, worker.release, is_function=True): FUNCTION_SLOTS,
         }
         self.outbox = app_wire.Outbox()
-        self.used_at = -math.inf  # when it was last sent an attempt
+        self.used_at = -math.inf  # when it was last sent a step other than a flow's function
         self.close_reason = ""
         self._used = Counter[str]()  # slots, by kind
         self._is_alive = trio.Event()  # set by its first heartbeat
@@ -76,7 +77,8 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         """Send an attempt. If `wire.start_frame` raises, it is not sent."""
         self._queue_start(attempt, deadline=0.0)
         self._used[attempt.kind] += 1
-        self.used_at = trio.current_time()
+        if not is_function(attempt.assignment.node):
+            self.used_at = trio.current_time()
 
     def close(self, reason: str) -> None:
         """End the stream. The unsettled attempts are lost."""

@@ -14,7 +14,6 @@ import msgspec
 import trio
 from msgspec import Meta
 
-from graft.ids import StepKey
 from graft.worker.hosts import wire
 
 VERSION: Final = 1
@@ -26,7 +25,7 @@ PIECE_BYTES: Final = 256 << 10  # of the stream, in one gRPC message; also of a 
 UPLOAD_WINDOW: Final = 8  # pieces that are not acknowledged yet
 MAX_LISTED: Final = 1000  # attempts or runs in one message
 
-_Number = Annotated[int, Meta(ge=-1)]
+_Number = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
 _Runs = Annotated[list[_Number], Meta(max_length=MAX_LISTED)]
 
 
@@ -76,7 +75,7 @@ class Upload(wire.Message, frozen=True):
 class Ended(wire.Message, frozen=True):
     """A report that the functions of these `once` attempts, given by key and token, do not run any more."""
 
-    attempts: Annotated[list[tuple[StepKey, int]], Meta(max_length=MAX_LISTED)]
+    attempts: Annotated[list[tuple[tuple[_Number, _Number, _Number], _Number]], Meta(max_length=MAX_LISTED)]
 
 
 class ScratchRuns(wire.Message, frozen=True):
