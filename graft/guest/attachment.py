@@ -136,7 +136,7 @@ class Attachment:
             await trio.sleep(_jitter(backoff))
             backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    async def _serve(
+    async def _serve(  # noqa: ASYNC114, ASYNC128 - the session reports the start
         self, state: WorkerState, request: pb.AttachRequest, task_status: trio.TaskStatus[Session]
     ) -> None:
         """Serve the first member that accepts the worker. Raises GraftError if none does."""

@@ -281,35 +281,41 @@ async def test_a_once_function_that_outlasts_its_worker_is_not_reported_as_ended
 
 @pytest.mark.parametrize("failure", ["cut", "frozen"])
 async def test_a_worker_that_is_cut_off_cancels_its_steps_and_reconnects(tmp_path, failure):
-    async with open_standalone(tmp_path) as member, open_proxy(member.address) as proxy:
-        async with open_workers(app, tmp_path) as workers:
-            worker = await workers.start(member.connect(proxy.address), around_step=named("first"))
-            run_id = await member.client.start_flow("held")
-            await until(lambda: world.events)
-            await workers.start(member.connect(), around_step=named("second"))
-            proxy.held = True
-            if failure == "cut":
-                proxy.cut()
-            await until(lambda: sorted(world.events) == ["cancelled", "started", "started"])
-            proxy.release()
-            await until(lambda: worker.addresses and len(member.engine.host.attached_workers()) == 2)
-            world.go.set()
-            assert await result_of(member.client, run_id) == 1
-            assert world.steps == [("first", "hold"), ("second", "hold")]
+    async with (
+        open_standalone(tmp_path) as member,
+        open_proxy(member.address) as proxy,
+        open_workers(app, tmp_path) as workers,
+    ):
+        worker = await workers.start(member.connect(proxy.address), around_step=named("first"))
+        run_id = await member.client.start_flow("held")
+        await until(lambda: world.events)
+        await workers.start(member.connect(), around_step=named("second"))
+        proxy.held = True
+        if failure == "cut":
+            proxy.cut()
+        await until(lambda: sorted(world.events) == ["cancelled", "started", "started"])
+        proxy.release()
+        await until(lambda: worker.addresses and len(member.engine.host.attached_workers()) == 2)
+        world.go.set()
+        assert await result_of(member.client, run_id) == 1
+        assert world.steps == [("first", "hold"), ("second", "hold")]
 
 
 async def test_a_negative_check_waits_until_the_worker_confirms_that_the_function_has_ended(tmp_path):
-    async with open_standalone(tmp_path) as member, open_proxy(member.address) as proxy:
-        async with open_workers(app, tmp_path) as workers:
-            await workers.start(member.connect(proxy.address), grace_ms=0)
-            run_id = await member.client.start_flow("payment")
-            await until(lambda: world.events)
-            proxy.cut()
-            await until(lambda: "checked" in world.events)
-            await never(lambda: world.events.count("paying") > 1, 0.2)
-            world.may_return.set()
-            assert await result_of(member.client, run_id) == "paid"  # the late result was ignored
-            assert world.events == ["paying", "checked", "declined", "checked", "paying", "paid"]
+    async with (
+        open_standalone(tmp_path) as member,
+        open_proxy(member.address) as proxy,
+        open_workers(app, tmp_path) as workers,
+    ):
+        await workers.start(member.connect(proxy.address), grace_ms=0)
+        run_id = await member.client.start_flow("payment")
+        await until(lambda: world.events)
+        proxy.cut()
+        await until(lambda: "checked" in world.events)
+        await never(lambda: world.events.count("paying") > 1, 0.2)
+        world.may_return.set()
+        assert await result_of(member.client, run_id) == "paid"  # the late result was ignored
+        assert world.events == ["paying", "checked", "declined", "checked", "paying", "paid"]
 
 
 async def test_a_stall_of_this_side_is_not_taken_for_silence_of_the_other(mock_clock):
@@ -372,17 +378,21 @@ async def test_a_cached_large_value_is_downloaded(tmp_path):
 
 
 async def test_a_result_cannot_refer_to_a_file_of_another_namespace(tmp_path):
-    async with open_teams(tmp_path) as teams, open_workers(app, tmp_path) as workers:
-        async with teams.client("red-author", "red") as red, teams.client("blue-author", "blue") as blue:
-            await workers.start(partial(teams.client, "red-author", "red"))
-            await workers.start(partial(teams.client, "blue-author", "blue"))
-            owner = await red.start_flow("reported")
-            await until(lambda: has_status(red, owner, "write_report", "succeeded"))
-            sha256 = hashlib.sha256(b"42 parcels").hexdigest()
-            run_id = await blue.start_flow("forged", {"sha256": sha256})
-            run = await until(lambda: finished(blue, run_id))
-            assert run.status == "failed"
-            assert "the namespace blue has no stored file" in run.error.title
+    async with (
+        open_teams(tmp_path) as teams,
+        open_workers(app, tmp_path) as workers,
+        teams.client("red-author", "red") as red,
+        teams.client("blue-author", "blue") as blue,
+    ):
+        await workers.start(partial(teams.client, "red-author", "red"))
+        await workers.start(partial(teams.client, "blue-author", "blue"))
+        owner = await red.start_flow("reported")
+        await until(lambda: has_status(red, owner, "write_report", "succeeded"))
+        sha256 = hashlib.sha256(b"42 parcels").hexdigest()
+        run_id = await blue.start_flow("forged", {"sha256": sha256})
+        run = await until(lambda: finished(blue, run_id))
+        assert run.status == "failed"
+        assert "the namespace blue has no stored file" in run.error.title
 
 
 async def test_a_file_that_does_not_match_its_hash_fails_the_step(tmp_path, monkeypatch):

@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -169,10 +168,11 @@ class AppWorkers(Stage, MemberObserver):
                 # The engine believes that there is room. A worker may be about to make some.
                 await trio.sleep(RETRY_SECONDS)
             while host.registration_is_stale:
-                with suppress(Rejected, StorageError):
-                    await host.submitter.request(host.registration())
-                    if not host.registration_is_stale:
-                        break
+                try:
+                    if (await host.submitter.request(host.registration())).refused is None:
+                        continue
+                except (Rejected, StorageError):
+                    pass  # there may be no leader at the moment
                 await trio.sleep(RETRY_SECONDS)
             self._is_stale = trio.Event()
             self._registered.set()
