@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from contextvars import copy_context
+from types import CoroutineType
 from typing import Any, Final, Protocol
 
 import outcome
@@ -23,6 +24,7 @@ from graft.statuses import LOST_MEMBER
 from graft.worker.failures import AttemptLost
 
 CLOSED_POLL_SECONDS: Final = 0.25  # asyncio has no notification for the closing of a loop
+THREAD_POLL_SECONDS: Final = 0.01  # while a cancellation waits for `asyncio.to_thread`
 
 AsyncFunction = Callable[[], Awaitable[Any]]
 
@@ -33,6 +35,9 @@ class Call:
     def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
         self.context = copy_context()
         self.is_cancelled = False
+
+        # If set, a cancellation does not abandon a thread that the function awaits with `asyncio.to_thread`.
+        self.waits_for_threads = False
 
         # Returns whether the loop has been closed, so that the function will neither start nor finish.
         self._is_abandoned = is_abandoned
@@ -51,8 +56,9 @@ class Call:
             self.lose()
         return self._future.done()
 
-    def cancel(self) -> None:
+    def cancel(self, *, waits_for_threads: bool = False) -> None:
         """Keep the function from starting, or else cancel it if it is async."""
+        self.waits_for_threads = waits_for_threads
         self.is_cancelled = True
         if not self._future.cancel():
             with suppress(RuntimeError):  # its loop has finished
@@ -159,7 +165,7 @@ class AsyncioLoop:
     async def _run(self, call: Call, function: AsyncFunction) -> None:
         task = asyncio.current_task()
         assert task is not None
-        if not call.begin(lambda: self._loop.call_soon_threadsafe(task.cancel)):
+        if not call.begin(lambda: self._loop.call_soon_threadsafe(self._cancel, call, task)):
             return
         result = await outcome.acapture(function)
         was_interrupted = isinstance(result, outcome.Error) and isinstance(result.error, asyncio.CancelledError)
@@ -168,8 +174,24 @@ class AsyncioLoop:
         else:
             call.finish(result)
 
+    def _cancel(self, call: Call, task: asyncio.Task[Any]) -> None:
+        if call.waits_for_threads and _awaits_thread(task):
+            self._loop.call_later(THREAD_POLL_SECONDS, self._cancel, call, task)
+        else:
+            task.cancel()
+
     async def wait_for(self, future: Future[Any]) -> None:
         await asyncio.shield(asyncio.wrap_future(future))
+
+
+def _awaits_thread(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task is in `asyncio.to_thread`, which leaves its thread running when it is cancelled."""
+    awaited: object = task.get_coro()
+    while isinstance(awaited, CoroutineType):
+        if awaited.cr_code is asyncio.to_thread.__code__:
+            return True
+        awaited = awaited.cr_await
+    return False
 
 
 class TrioLoop:

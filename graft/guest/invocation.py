@@ -46,12 +46,12 @@ class Invocation:
         self._awaiting: Call | None = None  # the call that awaits what a `def` function has returned
         self.call = loop.start(self._run_on_loop) if is_async else start_in_thread(self._run_in_thread)
 
-    def cancel(self) -> None:
+    def cancel(self, *, waits_for_threads: bool) -> None:
         """Cancel the async parts of the function. A thread cannot be interrupted."""
         self._is_cancelled = True
-        self.call.cancel()
+        self.call.cancel(waits_for_threads=waits_for_threads)
         if self._awaiting is not None:
-            self._awaiting.cancel()
+            self._awaiting.cancel(waits_for_threads=waits_for_threads)
 
     async def _run_on_loop(self) -> Any:
         async with AsyncExitStack() as stack:

@@ -185,10 +185,11 @@ class GuestProcess:
             await call.wait()
         except trio.Cancelled:
             step.is_abandoned = True
-            invocation.cancel()
+            is_once = attempt.assignment.node.effect == "once"
+            invocation.cancel(waits_for_threads=is_once)
             with trio.move_on_after(attempt.resources.grace_seconds, shield=True):
                 await call.wait()
-            if attempt.assignment.node.effect == "once" and not call.is_finished:
+            if is_once and not call.is_finished:
                 attempt.log.note("the step was stopped, and ends once its function returns")
                 with trio.CancelScope(shield=True):
                     await self._wait_unless_closing(call)

@@ -198,9 +198,14 @@ async def test_a_thread_is_abandoned_after_the_grace_period(tmp_path):
         assert shared.events == []
 
 
-async def test_a_once_step_settles_only_when_its_thread_returns(tmp_path):
+async def blocks_in_thread():
+    await asyncio.to_thread(blocks)
+
+
+@pytest.mark.parametrize("function", [blocks, blocks_in_thread])
+async def test_a_once_step_settles_only_when_its_thread_returns(tmp_path, function):
     async with open_guest(tmp_path, grace_ms=1) as bench:
-        pending = bench.begin(blocks, effect="once")
+        pending = bench.begin(function, effect="once")
         await until(shared.started.is_set)
         pending.cancel()
         await until(lambda: any("once its function returns" in line for line in bench.log()))
