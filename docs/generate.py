@@ -424,7 +424,7 @@ PYTHON_API = (
     (
         "Inside an async flow",
         "graft",
-        "step now random uuid4 restart patched info FlowInfo StepFailed StepTimedOut Rejected",
+        "step now random uuid4 restart patched info FlowInfo logger StepFailed StepTimedOut Rejected",
     ),
     ("Talking to callers", "graft", "publish requests Request"),
     ("Talking to a run", "graft", "signal_with_start asignal_with_start request_with_start arequest_with_start"),
@@ -458,6 +458,7 @@ NOT_CONSTRUCTED = (
     "Cluster",
     "Context",
     "FaultPlan",
+    "FlowInfo",
     "Nursery",
     "PublishedState",
     "Request",

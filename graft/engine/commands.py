@@ -53,6 +53,7 @@ is not in the run's plan has its signal checked by a decision.
 A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
 A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
 The function of an async flow keeps its warning as the reason of its success. A converted message is recorded.
+The answers of `graft.patched` are recorded.
 """
 
 FAIR_RULES: Final = 3

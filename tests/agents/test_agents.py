@@ -25,6 +25,7 @@ from graft.errors import UsageError
 from graft.pydantic_ai import _LIVE_EVENTS, GraftDurability, step_context
 from graft.testing import Approval, play
 from tests.agents.sites import crash, local, probe, site, steady_clock  # noqa: F401
+from tests.async_flows.releases import releases  # noqa: F401
 from tests.async_flows.sites import eviction  # noqa: F401
 from tests.support.waiting import until
 
@@ -57,10 +58,27 @@ def scripted(*calls, capabilities=(), **options):
 
 @flow
 async def ask(waits: bool = False):
-    result = await probe.values["agent"].run("hello")
+    result = await probe.values["agent"].run(probe.values.get("prompt", "hello"))
     if waits:
         await signal("go")
     return result.output
+
+
+async def test_a_release_may_edit_the_prompt(local, releases):
+    agent = scripted(("pay", {"item": "mug"}), ("pay", {"item": "plate"}), tool_options={"effect": "once"})
+
+    @agent.tool_plain
+    async def pay(item: str) -> str:
+        await note(item)
+        return f"paid for {item}"
+
+    await local.start(ask, waits=True)
+    await local.reach("go")
+    probe.values.update(release="v2", prompt="Good morning")
+    await crash(local)
+    await local.runs.signal("r", "go")
+    assert await local.result() == "paid for mug, paid for plate"
+    assert sorted(probe.calls) == ["model 1", "model 2", "mug", "plate"]
 
 
 @pytest.mark.parametrize("held", ["model 1", "slow", "model 2", None])

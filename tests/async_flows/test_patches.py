@@ -43,8 +43,9 @@ async def asking_twice():
     return first, second, is_new(), is_new("later")
 
 
-@pytest.mark.parametrize("starts_new", [False, True])
-async def test_a_history_has_one_answer(site, eviction, monkeypatch, starts_new):
+@pytest.mark.parametrize(("starts_new", "history_version"), [(False, 0), (False, 1), (True, 1)])
+async def test_a_history_has_one_answer(site, eviction, monkeypatch, starts_new, history_version):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", history_version)
     monkeypatch.setattr(activations, "MAX_BATCH", 2)
     probe.values["is_new"] = starts_new
     await site.start(asking_twice)

@@ -1,4 +1,4 @@
-"""Calls that another release of an app has recorded. The probe names the release, and a crash changes it."""
+"""Calls that another release of an app has recorded."""
 
 import asyncio
 import collections
@@ -15,26 +15,16 @@ import trio
 import graft
 from graft import approval, flow, signal, task
 from graft.engine.driver import activations
-from graft.plan.apps import AppRelease
 from graft.statuses import FINAL
 from graft.testing import play
-from graft.worker.python.flow_host import FlowHost
+from tests.async_flows.releases import release, releases  # noqa: F401
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError, flaky
 from tests.support.waiting import until
 
 # ruff: noqa: F811
 
-
-@pytest.fixture(autouse=True)
-def releases(monkeypatch):
-    """Have members and workers take every run for one of the release that the probe names."""
-    monkeypatch.setattr(FlowHost, "release", property(lambda _: release(), lambda *_: None), raising=False)
-    monkeypatch.setattr(activations, "split_app_base", lambda _: AppRelease("shop", release()))
-
-
-def release():
-    return probe.values.get("release", "v1")
+pytestmark = pytest.mark.usefixtures("releases")
 
 
 def edited(old, new):

@@ -10,8 +10,9 @@ from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
 from graft.app.flows.loading import compile_flow
 from graft.app.flows.pinning import pin_next_to_flow
-from graft.engine.driver import activations
+from graft.engine.driver import activations, trials
 from graft.errors import Denied, Rejected, RunConflict
+from graft.plan.calls import decode_activation
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.async_flows.sites import local, site, steady_clock  # noqa: F401
@@ -123,6 +124,33 @@ async def test_changing_the_source_does_not_affect_a_live_run(site, project, cha
     await site.crash()
     await site.runs.signal("r", "go")
     assert (await site.result(), project.calls) == (10, ["price 5"])
+
+
+PATCHED = """
+    import graft
+    first = await price(2 if graft.patched("early") else 1)
+    await signal("go")
+    late = graft.patched("late")
+    await signal("end")
+    return first, graft.patched("early"), late
+"""
+
+
+async def test_patches_let_an_upgrade_change_what_a_run_has_passed(local, project, monkeypatch):
+    unpatched = []
+
+    def note_trial(outcome):
+        unpatched.append(decode_activation(outcome.adds).unpatched)
+
+    monkeypatch.setattr(trials, "trial_error", note_trial)
+    await project.start(local, WAITS)
+    await local.reach("go")
+    await project.upgrade(local, PATCHED)
+    await local.runs.signal("r", "go")
+    await local.reach("end")
+    await project.upgrade(local, PATCHED + "    # edited")
+    await local.runs.signal("r", "end")
+    assert (await local.result(), unpatched) == ((2, False, True), [("early",), ("early",)])
 
 
 async def test_a_file_is_stored_once_per_content(project):  # noqa: ASYNC124

@@ -11,7 +11,7 @@ from graft.async_flows.step_loop import StepLoop
 
 
 class FlowLogger(logging.LoggerAdapter[logging.Logger]):
-    """A logger that is disabled while the calling flow replays. Anywhere else it is an ordinary logger."""
+    """The logger `graft.flow`, which is silent while the calling flow replays. It has the usual methods."""
 
     def isEnabledFor(self, level: int) -> bool:
         loop: object = interpreter.get_running_loop()
@@ -25,4 +25,3 @@ class FlowLogger(logging.LoggerAdapter[logging.Logger]):
 
 
 logger: Final = FlowLogger(logging.getLogger("graft.flow"))
-"""The logger `graft.flow`, except that it is silent while the calling flow replays."""
