@@ -3,11 +3,14 @@
 import json
 import logging
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
 
 from graft.api.starts import Start
+from graft.app.analysis.selection import select
+from graft.app.retries import prepare_retry
 from graft.cli import main
 from graft.client import Client
 from graft.member.server.monitoring import flow_metrics as metrics
@@ -158,6 +161,23 @@ async def test_overlapping_releases_and_their_workers(shop):
     assert [gauges[gauge][SHOP] for gauge in by_app] == [2, 2, 2 * MAX_STEPS, 2]
     assert shop.sample(max_flows=0)[metrics.APP_WORKERS] == {(metrics.OTHER, metrics.OTHER): 2}
     assert not shop.sample(max_flows=0)[metrics.APP_INFO]
+
+
+async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
+    plan = order_plan("[nodes.ship]\nrun = 'true'\nneeds = ['pay']")
+    await shop.workers.connect("A", plan)
+    await shop.start("r", plan=plan)
+    await shop.workers.end("r")
+    await shop.workers.end("r", "failed", "exit.1", "it failed")
+    await shop.client.wait("r")
+    select_ship = partial(select, shop.client, plan, {}, from_node="ship", only=None, accept_changed=False)
+    assert not (await select_ship(base=Path("app:shop/A"), sees_files=True)).warnings
+
+    await shop.workers.connect("B", plan)
+    (warning,) = (await select_ship(base=Path("app:shop/B"), sees_files=True)).warnings
+    assert "another release" in warning
+    retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="")
+    assert retry.description[1:] == ["  runs again: ship", "  keeps: pay"]
 
 
 async def test_a_namespace_sees_only_its_own_apps(shop):

@@ -19,7 +19,6 @@ from graft.app.analysis.cluster_upgrade import (
     upgrade_record,
 )
 from graft.app.cluster.members import wait_until_ready
-from graft.app.data_directory import has_owner
 from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
@@ -28,8 +27,8 @@ from graft.cli.read_session import read
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.apps import app_records, print_apps
 from graft.cli.render.table import print_table
-from graft.cli.render.terminal import Paint, note, out, out_json
-from graft.errors import Denied, GraftError, UsageError
+from graft.cli.render.terminal import Paint, flush, note, out, out_json
+from graft.errors import Denied, GraftError, Unreachable, UsageError
 from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
 from graft.plan.types import convert
@@ -244,9 +243,12 @@ def status_command(as_json: bool, location: Location) -> int:
                 print_apps(apps, workers)
         return exit_codes.SUCCEEDED if status.has_quorum else exit_codes.UNREACHABLE
 
-    if not location.is_remote and not has_owner(location.data):
-        _print_stored_apps(location, as_json=as_json)
-    return call_cluster(location, body)
+    try:
+        return call_cluster(location, body)
+    except Unreachable:
+        if not location.is_remote:
+            _print_stored_apps(location, as_json=as_json)
+        raise
 
 
 async def _apps(client: Client, status: ClusterStatus) -> tuple[Sequence[AppView], Sequence[WorkerView]]:
@@ -271,6 +273,7 @@ def _print_stored_apps(location: Location, *, as_json: bool) -> None:
         out_json(app_records(apps, ()))
     elif apps:
         print_apps(apps, ())
+    flush()  # The error follows on standard error.
 
 
 async def _regions(client: Client) -> RegionReport | None:
