@@ -45,7 +45,7 @@ import os, graft
 @graft.flow
 async def drift() -> None:
     await graft.signal("%s")
-    os._exit(1)
+    os.kill(os.getpid(), 9)
 """
 
 
@@ -119,7 +119,7 @@ async def check_series_exist(query):
 
 
 async def start_diverging_run(client, directory):
-    """Start a deployed async flow, whose worker host exits so that it replays with other code."""
+    """Start a deployed async flow, whose worker host dies so that it replays with other code."""
     source = directory / "drift.py"
     source.write_text(DRIFT % "first")
     await client.start(compile_flow(str(source)).plan, base=directory, run_id="diverging")
