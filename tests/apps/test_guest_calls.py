@@ -80,9 +80,11 @@ def returns_coroutine():
 
 
 def blocks():
-    shared.started.set()
-    shared.released.wait(DEFAULT_TIMEOUT_SECONDS)
-    shared.events.append("returned")
+    # An abandoned thread outlives its test, and must not touch the next one's state.
+    own = SimpleNamespace(**vars(shared))
+    own.started.set()
+    own.released.wait(DEFAULT_TIMEOUT_SECONDS)
+    own.events.append("returned")
 
 
 async def raises(name):
