@@ -103,7 +103,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         worker = self._worker
         name = f"the worker {worker.hostname}:{worker.pid} of {worker.app}"
         if self.attempts and not self._has_left:
-            log.warning("%s was lost with %d steps: %s", name, len(self.attempts), self.close_reason)
+            log.warning("%s was lost: %s; unfinished steps: %d", name, self.close_reason, len(self.attempts))
         if self._has_left:
             await self._pool.wait_registered()
         while self.attempts:
