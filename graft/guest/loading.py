@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import importlib
+import importlib.util
 import os
 import sys
 import traceback
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from graft.errors import UsageError
 from graft.guest.app import App
 from graft.usercode.importer import did_you_mean
+
+DJANGO_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 
 
 def load_app(target: str) -> App:
@@ -34,6 +37,7 @@ def load_object(target: str) -> Any:
         raise UsageError(f"{target!r:.80} is not of the form MODULE:ATTRIBUTE", hint="for example, shop.flows:app")
     if directory not in sys.path:
         sys.path.insert(0, directory)
+    _set_up_django()
     try:
         module = importlib.import_module(name)
     except (Exception, SystemExit) as error:
@@ -44,6 +48,28 @@ def load_object(target: str) -> Any:
     if not hasattr(module, attribute):
         raise UsageError(f"{name} has no attribute `{attribute}`", hint=did_you_mean(attribute, vars(module)) or None)
     return getattr(module, attribute)
+
+
+def _set_up_django() -> None:
+    """Load the Django project that the environment names, as `manage.py` does before it imports a command.
+
+    A module of flows cannot do this itself, because the project's `ready` methods and signal handlers may import it.
+    """
+    settings = os.environ.get(DJANGO_SETTINGS_VARIABLE)
+    if not settings or importlib.util.find_spec("django") is None:
+        return
+    try:
+        if not importlib.import_module("django.apps").apps.ready:
+            importlib.import_module("django").setup()
+    except (Exception, SystemExit) as error:
+        raise _import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
+
+
+def _needs_django_settings(error: BaseException) -> bool:
+    exceptions = sys.modules.get("django.core.exceptions")
+    if exceptions is None or os.environ.get(DJANGO_SETTINGS_VARIABLE):
+        return False
+    return isinstance(error, (exceptions.ImproperlyConfigured, exceptions.AppRegistryNotReady))
 
 
 def _module_of(file: Path) -> tuple[str, str]:
@@ -59,4 +85,6 @@ def _module_of(file: Path) -> tuple[str, str]:
 def _import_error(module: str, error: BaseException) -> UsageError:
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
     hint = f"raised by {frames[-1].filename}:{frames[-1].lineno}" if frames else None
+    if _needs_django_settings(error):
+        hint = f"set {DJANGO_SETTINGS_VARIABLE} to the value in manage.py, and Graft sets up Django first"
     return UsageError(f"could not import {module}: {type(error).__name__}: {error}", hint=hint)

@@ -1,4 +1,4 @@
-"""A warning for a Django test that runs a plain flow, whose tasks would use the real database."""
+"""A warning for a Django test that starts a flow whose tasks would run elsewhere, on the real database."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import warnings
 from functools import cache
 
 
-def warn_if_test_database_is_active() -> None:
+def warn_if_test_database_is_active(*, is_app: bool) -> None:
     """Warn once if Django has switched this process to a test database. This imports nothing."""
     if _is_test_database_active():
-        _warn_once()
+        _warn_once(is_app)
 
 
 def _is_test_database_active() -> bool:
@@ -26,9 +26,10 @@ def _is_test_database_active() -> bool:
 
 
 @cache
-def _warn_once() -> None:
+def _warn_once(is_app: bool) -> None:
+    remedy = "Start it" if is_app else "Declare the flow with `@app.flow` of a `graft.django.App`, and test it"
     message = (
         "Django's test database is active, but this flow's tasks run in another process, which uses the real database. "
-        "Declare the flow with `@app.flow` of a `graft.App`, and test it inside `with app.testing():`"
+        f"{remedy} inside `with app.testing():`"
     )
     warnings.warn(message, RuntimeWarning, stacklevel=1)

@@ -17,7 +17,15 @@ from graft.app.location import Location, LocationArguments
 from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
-from graft.sdk.apps import describe_location, find_entered_flow, flow_of_run, locate, locate_app_file, search_locations
+from graft.sdk.apps import (
+    apps_at,
+    describe_location,
+    find_entered_flow,
+    flow_of_run,
+    locate,
+    locate_app_file,
+    search_locations,
+)
 from graft.sdk.arguments import Data, Server, check_caller, check_timeout, message_of
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.django_tests import warn_if_test_database_is_active
@@ -306,8 +314,9 @@ async def _prepare(
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     flow = _resolve_name(flow, given)
     program, loaded, location = await _load(waiter, flow, given, run_id)
+    if not program.is_app or not apps_at(location):
+        warn_if_test_database_is_active(is_app=program.is_app)
     if not program.is_app:
-        warn_if_test_database_is_active()
         executor = os.environ.get(EXECUTOR_VARIABLE) if executor is None else executor
     elif executor:
         raise UsageError(f"the flow {program.plan.name} runs on the workers of its app, so it takes no `executor`")

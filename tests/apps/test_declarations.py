@@ -157,7 +157,6 @@ def test_graft_worker_explains_a_bad_target(project, arguments, problem):
 
 @pytest.mark.slow
 def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project):
-    pytest.importorskip("django")
     project.write("shop.py", SHOP + "\n@graft.flow\nasync def plain(): ...\n")
     done = project.python(
         """
@@ -171,7 +170,6 @@ def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project)
         setup_test_environment()
         shop.plain()
         setup_databases(0, False)
-        graft.start(shop.order)
         print("now", file=sys.stderr)
         shop.plain()
         shop.plain()
@@ -180,4 +178,4 @@ def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project)
     before, _, after = done.stderr.partition("now")
     assert "test database" not in before
     assert after.count("Django's test database is active") == 1
-    assert "graft.App" in after
+    assert "graft.django.App" in after

@@ -1,20 +1,12 @@
 """A bank with two accounts, in real SQLite and PostgreSQL databases."""
 
-import os
-import pwd
-import shutil
-import signal
-import subprocess
-import tempfile
 from itertools import count
-from pathlib import Path
 
 import psycopg
 import pytest
 
 from tests.database.banks import Bank
-from tests.support.programs import find_program
-from tests.support.waiting import until_sync
+from tests.support.postgresql import postgresql  # noqa: F401
 
 SCHEMAS = count()
 DRIVERS = [
@@ -27,31 +19,6 @@ DRIVERS = [
     ),
 ]
 OPTIONAL = ("pg8000",)  # libraries that the `test` extra does not include
-
-
-@pytest.fixture(scope="session")
-def postgresql():
-    """Start a server that listens only on a socket in a private directory, and yield that directory."""
-    programs = Path(find_program("postgres", "postgresql")).resolve().parent
-    with tempfile.TemporaryDirectory(prefix="graft-pg-") as directory:
-        options = {"cwd": directory}
-        if os.getuid() == 0:  # PostgreSQL refuses to run as root
-            nobody = pwd.getpwnam("nobody")
-            shutil.chown(directory, nobody.pw_uid, nobody.pw_gid)
-            options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
-            if not all(parent.stat().st_mode & 0o001 for parent in programs.parents):  # such as below /root
-                programs = shutil.copytree(programs.parent, Path(directory, "programs"), symlinks=True) / "bin"
-        initdb = [programs / "initdb", "-A", "trust", "-U", "graft", "-E", "UTF8", "--no-locale", "--no-sync", "data"]
-        subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
-        log = Path(directory, "log")
-        command = [programs / "postgres", "-D", "data", "-h", "", "-k", directory, "-p", "5432", "-F"]
-        with log.open("w") as output, subprocess.Popen(command, stderr=output, **options) as server:
-            try:
-                until_sync(lambda: "ready to accept connections" in log.read_text() or server.poll() is not None)
-                assert server.poll() is None, log.read_text()
-                yield directory
-            finally:
-                server.send_signal(signal.SIGINT)
 
 
 @pytest.fixture(params=DRIVERS)

@@ -1,0 +1,24 @@
+"""Settings for a demonstration. Graft needs none."""
+
+from pathlib import Path
+
+OUT = Path(__file__).resolve().parent.parent / "out"
+OUT.mkdir(exist_ok=True)
+
+SECRET_KEY = "not a secret"
+ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
+INSTALLED_APPS = ["news"]
+ROOT_URLCONF = "news.urls"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+TIME_ZONE = "UTC"
+
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": OUT / "db.sqlite3",
+        # Steps write concurrently. This makes a transaction wait for the others instead of failing.
+        "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
+    }
+}
+
+EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"

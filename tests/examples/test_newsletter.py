@@ -1,0 +1,82 @@
+"""The Django example: its own tests, and its jobs in Gunicorn."""
+
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from tests.apps.harness import Project
+from tests.support.terminals import environment
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
+
+EXAMPLE = Path(__file__).parents[2] / "examples/newsletter"
+
+
+@pytest.fixture
+def project(tmp_path):
+    shutil.copytree(EXAMPLE, tmp_path, ignore=shutil.ignore_patterns("out", ".graft"), dirs_exist_ok=True)
+    project = Project(tmp_path)
+    yield project
+    project.close()
+
+
+def manage(project, *args):
+    return project.python(f"import runpy, sys; sys.argv[1:] = {args!r}; runpy.run_path('manage.py', None, '__main__')")
+
+
+@contextmanager
+def gunicorn(project):
+    """Serve the project, with its output in `log`, and yield a function that posts a form."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, (project.directory / "log").open("a") as log:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        server = subprocess.Popen(
+            [sys.executable, "-m", "gunicorn", f"--bind=fd://{listener.fileno()}", "--timeout=600"],
+            cwd=project.directory,
+            env=environment(HOME=str(project.directory)),
+            pass_fds=[listener.fileno()],
+            stdout=log,
+            stderr=log,
+        )
+
+    def post(path, form):
+        build_opener(ProxyHandler({})).open(url + path, form.encode(), DEFAULT_TIMEOUT_SECONDS).close()
+
+    with server:
+        try:
+            yield post
+        finally:
+            server.send_signal(signal.SIGTERM)
+    assert server.returncode == 0
+
+
+@pytest.mark.slow
+def test_its_own_tests_pass(project):
+    assert "Ran 4 tests" in manage(project, "test").stderr
+
+
+@pytest.mark.release
+def test_jobs_run_in_gunicorn_and_survive_a_restart(project):
+    manage(project, "migrate")
+    manage(project, "makemigrations", "--check")
+    with gunicorn(project) as post:
+        post("/subscribers", "email=ada@example.com")
+        until_sync(lambda: "Subject: Welcome" in project.read("log"))
+    with gunicorn(project) as post:
+        post("/subscribers", "email=bob@example.com")
+        post("/issues", "subject=Hello")
+        done = project.python("import graft; print(graft.get_run('issue-1').result())")
+        assert done.stdout == "2\n"
+        for run in ("onboard-1", "onboard-2"):
+            status = f"import graft; print(graft.get_run({run!r}).status())"
+            until_sync(lambda status=status: project.python(status).stdout == "waiting\n")
+        assert "sweep" in project.graft("schedule", "list")[1]
+    log = project.read("log")
+    assert log.count("Subject: Welcome") == 2
+    assert log.count("Subject: Hello") == 2
+    assert "Traceback" not in log
