@@ -214,8 +214,7 @@ def release(session: nox.Session) -> None:
 @nox.session
 def docs(session: nox.Session) -> None:
     """Build the documentation in docs/_build/html, with warnings as errors."""
-    # The references import every module.
-    _sync(session, "--group=docs", "--extra=django", "--extra=otel", "--extra=pydantic-ai")
+    _sync(session, "--group=docs", "--extra=otel", "--extra=pydantic-ai")  # the references import every module
     session.run("python", "docs/generate.py", "--check")
     shutil.rmtree("docs/_build", ignore_errors=True)
     session.run(

@@ -336,7 +336,9 @@ def declared_metrics() -> list[Metric]:
     """Return every metric that a module declares, as a constant or in a tuple of readings, sorted by name."""
     by_name: dict[str, Metric] = {}
     for module in pkgutil.walk_packages(graft.__path__, "graft."):
-        needs_extra = module.name.startswith(("graft.executors.dask.", "graft.testing.", "graft.values."))
+        needs_extra = module.name.startswith(
+            ("graft.django", "graft.executors.dask.", "graft.testing.", "graft.values.")
+        )
         if not (needs_extra or module.name.endswith(".__main__")):
             for value in vars(import_module(module.name)).values():
                 rows = value if isinstance(value, tuple) else (value,)

@@ -284,6 +284,7 @@ def test_missing_settings_are_explained(site, environment, expected):
     assert "Traceback" not in err
 
 
+@pytest.mark.release
 def test_a_waiting_run_continues_with_all_models_of_the_next_release(site):
     site.python(MIGRATE, **variables())
     first = site.worker("accounts.flows:app", RELEASE="1", **variables())
