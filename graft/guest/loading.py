@@ -13,6 +13,7 @@ from typing import Any, Final
 from graft.errors import UsageError
 from graft.guest.app import App
 from graft.usercode.importer import did_you_mean
+from graft_dsl.python.builder import needs_django_setup
 
 DJANGO_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 
@@ -50,26 +51,24 @@ def load_object(target: str) -> Any:
     return getattr(module, attribute)
 
 
+def names_django_project() -> bool:
+    """Return whether the environment names a Django project, which `load_object` sets up."""
+    return bool(os.environ.get(DJANGO_SETTINGS_VARIABLE)) and importlib.util.find_spec("django") is not None
+
+
 def _set_up_django() -> None:
     """Load the Django project that the environment names, as `manage.py` does before it imports a command.
 
     A module of flows cannot do this itself, because the project's `ready` methods and signal handlers may import it.
     """
-    settings = os.environ.get(DJANGO_SETTINGS_VARIABLE)
-    if not settings or importlib.util.find_spec("django") is None:
+    if not names_django_project():
         return
+    settings = os.environ[DJANGO_SETTINGS_VARIABLE]
     try:
         if not importlib.import_module("django.apps").apps.ready:
             importlib.import_module("django").setup()
     except (Exception, SystemExit) as error:
         raise _import_error(f"the Django project {settings} ({DJANGO_SETTINGS_VARIABLE})", error) from None
-
-
-def _needs_django_settings(error: BaseException) -> bool:
-    exceptions = sys.modules.get("django.core.exceptions")
-    if exceptions is None or os.environ.get(DJANGO_SETTINGS_VARIABLE):
-        return False
-    return isinstance(error, (exceptions.ImproperlyConfigured, exceptions.AppRegistryNotReady))
 
 
 def _module_of(file: Path) -> tuple[str, str]:
@@ -85,6 +84,6 @@ def _module_of(file: Path) -> tuple[str, str]:
 def _import_error(module: str, error: BaseException) -> UsageError:
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
     hint = f"raised by {frames[-1].filename}:{frames[-1].lineno}" if frames else None
-    if _needs_django_settings(error):
+    if needs_django_setup(error) and not names_django_project():
         hint = f"set {DJANGO_SETTINGS_VARIABLE} to the value in manage.py, and Graft sets up Django first"
     return UsageError(f"could not import {module}: {type(error).__name__}: {error}", hint=hint)

@@ -271,14 +271,16 @@ def test_a_test_that_starts_a_run_outside_testing_gets_a_warning(site):
 
 
 @pytest.mark.parametrize(
-    ("environment", "expected"),
+    ("command", "settings", "expected"),
     [
-        ({"DJANGO_SETTINGS_MODULE": ""}, "set DJANGO_SETTINGS_MODULE to the value in manage.py"),
-        ({"DJANGO_SETTINGS_MODULE": "typo"}, "could not import the Django project typo"),
+        ("worker", "", "set DJANGO_SETTINGS_MODULE to the value in manage.py"),
+        ("worker", "typo", "could not import the Django project typo"),
+        ("check", "", "set DJANGO_SETTINGS_MODULE, and name the app"),
+        ("check", "typo", "could not import the Django project typo"),
     ],
 )
-def test_missing_settings_are_explained(site, environment, expected):
-    code, _, err = site.graft("worker", "accounts.flows:app", **environment)
+def test_missing_settings_are_explained(site, command, settings, expected):
+    code, _, err = site.graft(command, "accounts.flows:app", DJANGO_SETTINGS_MODULE=settings)
     assert code == 2
     assert expected in " ".join(err.split())
     assert "Traceback" not in err

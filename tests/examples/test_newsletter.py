@@ -57,7 +57,7 @@ def gunicorn(project):
 
 @pytest.mark.slow
 def test_its_own_tests_pass(project):
-    assert "Ran 4 tests" in manage(project, "test").stderr
+    assert "Ran 5 tests" in manage(project, "test").stderr
 
 
 @pytest.mark.release
@@ -73,9 +73,8 @@ def test_jobs_run_in_gunicorn_and_survive_a_restart(project):
         done = project.python("import graft; print(graft.get_run('issue-1').result())")
         assert done.stdout == "2\n"
         for run in ("onboard-1", "onboard-2"):
-            status = f"import graft; print(graft.get_run({run!r}).status())"
-            until_sync(lambda status=status: project.python(status).stdout == "waiting\n")
-        assert "sweep" in project.graft("schedule", "list")[1]
+            until_sync(lambda run=run: "sleeping" in project.graft("show", run)[1])
+        assert "sweep" in project.graft("schedule", "ls")[1]
     log = project.read("log")
     assert log.count("Subject: Welcome") == 2
     assert log.count("Subject: Hello") == 2

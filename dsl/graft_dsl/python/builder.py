@@ -178,6 +178,15 @@ def _error_document(error: BaseException, file: str) -> WrittenDocument:
     return WrittenDocument({}, {(): WrittenLocation(file, (1, 1, 0, 0), WHOLE)} | table, (problem,))
 
 
+def needs_django_setup(error: BaseException) -> bool:
+    """Return whether this is an error that Django raises if it is used before `django.setup()`."""
+    exceptions = sys.modules.get("django.core.exceptions")
+    apps = sys.modules.get("django.apps")
+    if exceptions is None or (apps is not None and apps.apps.ready):
+        return False
+    return isinstance(error, (exceptions.ImproperlyConfigured, exceptions.AppRegistryNotReady))
+
+
 def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
     """Return the diagnostic code, message and hint for an exception."""
     if isinstance(error, Misuse):
@@ -205,6 +214,11 @@ def _describe_error(error: BaseException) -> tuple[str, str, str | None]:
         hint = "load it as `package.module:flow` from the directory that contains the package"
     elif isinstance(error, ImportError):
         hint = import_hint(sys.executable)
+    elif needs_django_setup(error):
+        hint = (
+            "Django is not set up; use a `graft.django.App`, set DJANGO_SETTINGS_MODULE, "
+            "and name the app instead of the flow, as in `graft worker MODULE:APP`"
+        )
     return "GR601", f"{type(error).__name__}{': ' if text else ''}{text}", hint
 
 

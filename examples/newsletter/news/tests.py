@@ -4,9 +4,10 @@ from smtplib import SMTPServerDisconnected
 from unittest import mock
 
 from django.core import mail
-from django.test import TestCase
+from django.test import SimpleTestCase, TestCase
 
 import graft
+from graft.testing import play
 
 from . import flows
 from .models import Issue, Subscriber
@@ -52,3 +53,15 @@ class NewsletterTests(TestCase):
         graft.run(flows.sweep)
         graft.get_run(f"onboard-{subscriber.pk}").result()
         self.assertEqual(self.subjects(), ["Welcome", "Three tips"])
+
+
+class LogicTests(SimpleTestCase):
+    def test_the_tips_follow_the_welcome_in_virtual_time(self):
+        subjects = []
+
+        def record(subscriber_id, subject):
+            subjects.append(subject)
+            return True
+
+        play(flows.onboard, {"subscriber_id": 1}, mock={flows.mail: record, flows.mark_welcomed: None}).result()
+        self.assertEqual(subjects, ["Welcome", "Three tips"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import redirect_stdout, suppress
+from contextlib import redirect_stdout
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
 
 NO_SUCH_FLOW: Final = "GR604"
+RAISED: Final = "GR601"  # importing the module raised an exception
 
 
 @click.command("check")
@@ -69,14 +70,24 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         return compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
     except InvalidFlow as error:
         named = python_target(target)
-        if named is None or not named.name or [diagnostic.code for diagnostic in error.diagnostics] != [NO_SUCH_FLOW]:
+        codes = [diagnostic.code for diagnostic in error.diagnostics]
+        if named is None or not named.name or codes not in ([NO_SUCH_FLOW], [RAISED]):
             raise
         from graft.guest.app import App
-        from graft.guest.loading import load_object
+        from graft.guest.loading import load_object, names_django_project
 
-        with suppress(UsageError), redirect_stdout(sys.stderr):
-            if isinstance(app := load_object(target), App):
-                return app
+        # The other process does not set up Django, so it cannot import a module that uses models.
+        if codes == [RAISED] and not names_django_project():
+            raise
+        try:
+            with redirect_stdout(sys.stderr):
+                subject = load_object(target)
+        except UsageError:
+            if codes == [RAISED]:
+                raise
+            subject = None
+        if isinstance(subject, App):
+            return subject
         raise
 
 
