@@ -69,7 +69,7 @@ class App(guest.App):
             try:
                 yield
             finally:
-                await sync_to_async(_release_connections)(shared)
+                await sync_to_async(_release_connections)(shared)  # noqa: ASYNC102  asyncio cancels only once
 
     def testing(self) -> guest.AppTest:
         """Enter the app on a private, temporary engine, with the databases of the current Django test."""
@@ -166,11 +166,12 @@ class _DjangoTest(guest.AppTest):
 
     async def __aexit__(self, *exception: object) -> None:
         with self._ending() as test:
-            await super().__aexit__(*exception)
+            await super().__aexit__(*exception)  # noqa: ASYNC102  leaving completes even if cancelled
             if _is_on_asyncio():
-                await asyncio.to_thread(test.end, self._app.drain_seconds)
+                await asyncio.to_thread(test.end, self._app.drain_seconds)  # noqa: ASYNC102  asyncio cancels only once
             else:
-                await trio.to_thread.run_sync(test.end, self._app.drain_seconds)
+                with trio.CancelScope(shield=True):
+                    await trio.to_thread.run_sync(test.end, self._app.drain_seconds)
 
     @contextmanager
     def _ending(self) -> Iterator[_TestConnections]:
