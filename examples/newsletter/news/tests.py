@@ -63,5 +63,9 @@ class LogicTests(SimpleTestCase):
             subjects.append(subject)
             return True
 
-        play(flows.onboard, params={"subscriber_id": 1}, mock={flows.mail: record, flows.mark_welcomed: {"returns": None}}).result()
+        play(
+            flows.onboard,
+            params={"subscriber_id": 1},
+            mock={flows.mail: record, flows.mark_welcomed: {"returns": None}},
+        ).result()
         self.assertEqual(subjects, ["Welcome", "Three tips"])

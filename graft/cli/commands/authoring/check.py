@@ -70,7 +70,7 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         return compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
     except InvalidFlow as error:
         named = python_target(target)
-        codes = [diagnostic.code for diagnostic in error.diagnostics]
+        codes = [getattr(diagnostic, "code", None) for diagnostic in error.diagnostics]
         if named is None or not named.name or codes not in ([NO_SUCH_FLOW], [RAISED]):
             raise
         from graft.guest.app import App
