@@ -1,6 +1,7 @@
 """The releases of an app: which is current, and how runs move between them."""
 
 import pytest
+from attrs import evolve
 
 from graft.engine.commands import (
     AttemptId,
@@ -201,6 +202,15 @@ def test_a_failure_of_the_previous_release_does_not_park_a_moved_run():
     shop.apply(MoveRun(1, **shop.stamp()))
     shop.end("first", "failed", REPLAY)
     assert shop.running() == [("first", "B")]
+
+
+def test_a_hook_that_its_callers_release_cannot_run_is_tried_on_the_current_one():
+    shop = started(evolve(flow(task("first")), hooks=(task("success"),)))
+    shop.connect("B")
+    finish(shop, "first")
+    assert shop.running() == [("on.success", "A")]
+    shop.end("on.success", "failed", REPLAY)
+    assert shop.running() == [("on.success", "B")]
 
 
 def test_a_retry_moves_the_run():
