@@ -169,12 +169,12 @@ class Presence:
             return
         try:
             await self._stop_worker(waiter, self._app.drain_seconds)
+            await self._start_worker(waiter, loop)
         except BaseException:
             # The caller was cancelled, but the test goes on and still needs a worker.
             if self._entry is not None:
                 self._worker = WorkerThread(self._app, self._entry.location, self._test_loop)
             raise
-        await self._start_worker(waiter, loop)
 
     def forget_after_fork(self) -> None:
         """Reset this state in a new child process, which has none of its parent's threads."""

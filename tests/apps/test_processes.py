@@ -218,7 +218,7 @@ def test_a_restart_continues_runs_and_timers_and_fires_schedules(project):
             os.remove("swept")
         with shop.app:
             print(graft.get_run("r").result())
-            print([event.kind for event in graft.get_run("r").events() if "paused" in event.kind])
+            print([event.what for event in graft.get_run("r").events() if "paused" in event.what])
             while not os.path.exists("swept"):
                 time.sleep(0.02)
         """,
