@@ -152,11 +152,15 @@ async def choose_run_to_resume(source: RunReader, name: str | None, notify: Call
             hint = f"rerun its unsuccessful steps with `graft retry {run_id}`" if status != "succeeded" else None
             raise RunConflict(f"run {run_id} has already finished: {status}", hint=hint)
         return run_id
-    live = [run for run in await source.live() if run.paused != MANUAL]  # paused runs must be named
+    # Paused runs must be named, and those of apps are never interrupted.
+    live = [run for run in await source.live() if run.paused != MANUAL and not run.app]
     live.sort(key=lambda run: HOOK_MARK in run.run_id)  # prefer a run to its newer hooks
     unfinished = [run.run_id for run in live if run.paused] or [run.run_id for run in live]
     if not unfinished and (paused := [run for run in await source.live() if run.paused]):
         raise UsageError(f"run {paused[0].run_id} was {paused[0].reason}", hint="pass its id to resume it anyway")
+    if not unfinished and (apps := [run.app for run in await source.live()]):
+        hint = f"the runs of the app {apps[0]} continue by themselves whenever it has a worker"
+        raise UsageError("there is no run to resume", hint=hint)
     if not unfinished:
         raise UsageError("there is no run to resume: all have finished", hint="`graft runs` lists them")
     if len(unfinished) > 1:

@@ -86,9 +86,9 @@ def _is_other_version(run: RunView, program: Program) -> bool:
     return run.name == program.plan.name and _changed_tasks(run, program) is None
 
 
-def _conflict(run: RunView, difference: str) -> RunConflict:
-    hint = f"choose another `id`, or use `graft.get_run({run.run_id!r})` for the existing run"
-    return RunConflict(f"run {run.run_id} already exists with {difference}", hint=hint)
+def _conflict(run_id: str, difference: str) -> RunConflict:
+    hint = f"choose another `id`, or use `graft.get_run({run_id!r})` for the existing run"
+    return RunConflict(f"run {run_id} already exists with {difference}", hint=hint)
 
 
 @define
@@ -243,10 +243,7 @@ class Session:
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
                 if program.is_app:
-                    # The service compares it with an existing run, and it needs no process to stay or to resume it.
-                    start = Start(program.plan, params, program.base, run_id, retention=program.retention)
-                    await self._service.start_run(evolve(start, message=message))
-                    return None
+                    return await self._start_for_app(program, params, run_id, message)
                 if program.schedules:
                     await self._warn_about_schedules(reply, program)
                 existing = None
@@ -271,6 +268,19 @@ class Session:
             self._starting[run_id] -= 1
             if not self._starting[run_id]:
                 del self._starting[run_id]
+
+    async def _start_for_app(
+        self, program: Program, params: dict[str, Any], run_id: str, message: Message | None
+    ) -> None:
+        """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
+        try:
+            await self._service.start_run(
+                Start(program.plan, params, program.base, run_id, retention=program.retention, message=message)
+            )
+        except RunConflict as error:
+            if "run_id" in error.fields:  # Its hint is for the command line.
+                raise _conflict(run_id, "a different flow or different params") from None
+            raise
 
     async def _find_run(self, run_id: str) -> RunView | None:
         with suppress(UnknownRun):
@@ -338,7 +348,7 @@ class Session:
             await self._service.send_values(uploads)
             is_same = await self._has_params(run, earlier, uploads)
         if not is_same:
-            raise _conflict(run, "a different flow" if changed is None else "different params")
+            raise _conflict(run.run_id, "a different flow" if changed is None else "different params")
         if changed:
             await reply("notice", f"warning: run {run.run_id} keeps its earlier version of {join_names(changed)}")
 
@@ -354,7 +364,7 @@ class Session:
             value = params[param.name]
             is_new_default = param.default not in (None, old.default) and value == json.loads(param.default or "")
             if not is_new_default and value != run.params[param.name]:
-                raise _conflict(run, "different params")
+                raise _conflict(run.run_id, "different params")
 
     async def _has_params(self, run: RunView, params: dict[str, Any], uploads: Path) -> bool:
         if run.upgrades:  # the service would compare them together with the original plan

@@ -13,7 +13,7 @@ import trio
 
 import graft
 from graft import task
-from graft.errors import InvalidParams, RunConflict, UnknownRun, UsageError
+from graft.errors import GraftError, InvalidParams, RunConflict, UnknownRun, UsageError
 from tests.apps.harness import release_directory
 from tests.support.waiting import until_sync
 
@@ -229,7 +229,7 @@ def test_calls_without_a_location_find_an_entered_app(app, tmp_path, monkeypatch
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_explicit_location_wins_and_an_ambiguous_id_is_refused(app, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
@@ -269,7 +269,7 @@ def test_an_existing_id_is_compared_by_flow_name_and_given_params(app, shared_da
 
     assert graft.run(new_order, {"item": "mug"}, id="same") == ("mug", 2)
     for flow, params in [(new_order, {"item": "mug", "count": 5}), (refund, {"item": "mug"})]:
-        with pytest.raises(RunConflict):
+        with pytest.raises(RunConflict, match="choose another `id`"):
             graft.run(flow, params, id="same")
     with pytest.raises(InvalidParams):
         graft.run(new_order, {"colour": "red"}, id="same")
@@ -305,6 +305,17 @@ def test_a_failure_is_logged_once_and_a_retry_keeps_recorded_calls(app, caplog, 
         assert run.result() == "paid"
     assert calls == ["reserve", "charge", "charge"]
     assert "charging" not in capfd.readouterr().err
+
+
+def test_entering_reports_a_refusal(app, shared_data):
+    other = graft.App("rival", data=shared_data)
+    for owner in (app, other):
+
+        @owner.flow
+        async def contested(): ...
+
+    with app, pytest.raises(GraftError, match="already deployed by the app shop"), other:
+        pass
 
 
 def test_schedules_fire(app):

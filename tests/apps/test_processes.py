@@ -100,6 +100,7 @@ def test_graft_run_submits_to_the_workers_and_says_if_there_is_none(project):
     assert code == 3
     assert "no worker of the app shop" in err
     assert "interrupted" not in project.graft("runs")[1]
+    assert "continue by themselves" in project.graft("resume")[2]
     assert notes(project) == []
 
     worker = project.worker("shop:app")
@@ -177,6 +178,7 @@ def test_a_command_that_owns_the_directory_hands_it_over_after_the_running_tasks
     assert str(worker.pid) in project.graft("run", "order", "--id", "o")[1]
 
 
+@pytest.mark.release
 def test_the_engine_of_a_program_that_exits_stays_for_the_workers(project):
     project.python(
         """
@@ -227,7 +229,8 @@ def test_a_restart_continues_runs_and_timers_and_fires_schedules(project):
     assert done.stdout == "reminded\n[]\n"
 
 
-@pytest.mark.parametrize("entry", ["shop.app.__enter__()", pytest.param("enter_async()", marks=pytest.mark.release)])
+@pytest.mark.release
+@pytest.mark.parametrize("entry", ["shop.app.__enter__()", "enter_async()"])
 def test_a_process_that_exits_without_leaving_loses_nothing(project, entry):
     project.python(
         f"""
@@ -253,6 +256,7 @@ def test_a_process_that_exits_without_leaving_loses_nothing(project, entry):
     assert project.python("import graft, shop\nwith shop.app: print(graft.get_run('o').result())").stdout.strip()
 
 
+@pytest.mark.release
 def test_a_fork_must_enter_the_app_again(project):
     project.write("go", "")
     done = project.python(
@@ -316,6 +320,7 @@ def mark(text):
 """
 
 
+@pytest.mark.release
 def test_a_waiting_run_follows_an_installed_package_and_its_migration(project):
     def install(release, column, first):
         project.write(f"{release}/site-packages/myshop/__init__.py", "")
@@ -348,6 +353,7 @@ def test_a_waiting_run_follows_an_installed_package_and_its_migration(project):
     assert not (project.directory / ".graft-tasks").exists()
 
 
+@pytest.mark.release
 def test_a_tracer_such_as_coverage_sees_flows_and_tasks(project):
     project.write("go", "")
     done = project.python(
@@ -361,3 +367,15 @@ def test_a_tracer_such_as_coverage_sees_flows_and_tasks(project):
         """
     )
     assert done.stdout == "[True, True]\n"
+
+
+@pytest.mark.release
+def test_an_app_s_own_location_ranks_between_the_command_line_and_the_environment(project):
+    project.write("shop.py", SHOP.replace("drain=600", 'data=".graft", namespace="team"'))
+    project.write("go", "")
+    elsewhere = {"GRAFT_DATA": "elsewhere"}
+    worker = project.worker("shop:app", "--max-steps", "2", **elsewhere)
+    assert str(worker.pid) in project.graft("run", "shop:order", **elsewhere)[1]
+    assert project.python("import graft; print(graft.run('shop.py:order'))", **elsewhere).stdout == f"{worker.pid}\n"
+    assert not (project.directory / "elsewhere").exists()
+    assert project.graft("run", "shop:order", "--data", "other")[0] == 3

@@ -11,14 +11,23 @@ import msgspec
 import pytest
 
 from graft.calendars import scheduled_times
-from graft.engine.commands import Command, PauseRun, RegisterPlan, SetSchedules
+from graft.engine.commands import (
+    Command,
+    PauseRun,
+    RegisterMember,
+    RegisterPlan,
+    RegisterRelease,
+    RemoveSchedules,
+    SetSchedules,
+)
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import ProposeCommand, SubmitCommand
 from graft.engine.driver.scheduler import MISSED
-from graft.engine.records import ScheduleFiring
+from graft.engine.records import ReleaseFlow, ScheduleFiring
 from graft.engine.registries.schedules import SKIPPED
 from graft.plan import encode, plan_hash
+from graft.plan.apps import VACANCY_MS, slot_kind
 from graft.plan.deployment import encode_schedule
 from graft.raft.driver import Founding, Overlay
 from graft.service.queries.history import RunReader
@@ -256,3 +265,18 @@ def test_schedule_name_and_params_are_encoded(tmp_path: Path) -> None:
     schedule = _declared('name = "x"\nevery = "1h"\nparams = { day = 2026-03-01 }')
     assert schedule.name == "report:x"
     assert msgspec.json.decode(encode_schedule(schedule))["params"][1][0] == ["const", "day"]
+
+
+def test_the_schedules_of_a_release_fire_once_it_is_promoted() -> None:
+    leader = Leaders('every = "1m"')
+    stamp = leader.half.time.stamp
+    (schedule,) = leader.half.engine.state.schedules.values()
+    leader.apply(RemoveSchedules((schedule.name,), **stamp()))
+    leader.apply(RegisterRelease("shop", "A", (ReleaseFlow(schedule.plan, (schedule.rule,)),), **stamp()))
+    leader.apply(RegisterRelease("shop", "B", (ReleaseFlow(schedule.plan),), **stamp()))
+    leader.apply(RegisterMember("a", 1, ((slot_kind("shop", "A", is_function=False), 1),), **stamp()))
+    leader.poll_half()
+    assert not leader.half.engine.state.schedules
+    leader.go_on(VACANCY_MS)
+    leader.go_on(MINUTE)
+    assert len(leader.started) == 1

@@ -131,8 +131,9 @@ class Orchestrator:
 
     def apply(self, index: int, command: Command) -> Applied:
         self.attempts.applied(command)
+        applied = self._loader.apply(index, command)
         self.scheduler.applied(command)
-        return self._loader.apply(index, command)
+        return applied
 
     def preview(self) -> tuple[list[Change], list[LazyChange]]:
         return (self.engine.drain(), []) if write_back.is_due(self.engine.state) else self.engine.preview()

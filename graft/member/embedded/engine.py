@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.jobs.settings import JobSettings
@@ -39,6 +40,7 @@ from graft.plan.actions import SLOTS as KIND_SLOTS
 from graft.plan.apps import split_app_base
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding, RaftDriver, sole_member
+from graft.raft.driver.driver import STANDALONE_CONFIG
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.anomalies import AnomalyHooks
 from graft.service.maintenance.blob_collector import FileCollector
@@ -63,6 +65,9 @@ ALIVE_SECONDS: Final = 1.0
 RECORD_SECONDS: Final = 2.0  # at shutdown, how long to wait for pending step results to be recorded
 QUOTA: Final = 16 << 30  # store quota in bytes
 SLOTS: Final = (("*", 1024), *KIND_SLOTS.items())  # concurrent attempts, in total and per node kind
+
+# A sole voter elects itself at once and has no followers, so shorter timers would only wake an idle process.
+RAFT_CONFIG: Final = evolve(STANDALONE_CONFIG, election_timeout_seconds=8.0, heartbeat_seconds=1.0)
 
 
 class Embedded(Runs):
@@ -195,7 +200,7 @@ async def _open_engine(
         logs = None if directory is None else directory / LOGS
         blobs = None if directory is None else BlobDirectory(directory / FILES)
         environment = MemberEnvironment(
-            Founding(member), store, SystemClock(), SystemEntropy(), log_directory=logs, blobs=blobs
+            Founding(member), store, SystemClock(), SystemEntropy(), config=RAFT_CONFIG, log_directory=logs, blobs=blobs
         )
         host = Host(environment, Capacity(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
         host.observers.append(_Observer(notify, log_audit_record if ephemeral else file_audit_sink(data / AUDIT_FILE)))

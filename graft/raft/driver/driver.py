@@ -59,6 +59,14 @@ BATCH_ENTRIES = Histogram("graft_turn_entries", "Entries per log write batch.", 
 
 T = TypeVar("T")
 
+STANDALONE_CONFIG: Final = raft.Config(
+    id="standalone",  # replaced with the member's
+    retain_entries=0,  # there are no followers
+    purge_step_entries=1,
+    max_entry_bytes=MAX_ENTRY_BYTES,
+    max_version=CLUSTER_VERSION,
+)
+
 
 class CommitNotices:
     """A filter that holds messages that only announce a commit index, in case an append can carry it instead.
@@ -195,15 +203,7 @@ class RaftDriver:
     ) -> None:
         self._clock, self._transport = clock, transport
         self.identity, recovered = open_member(store, founding, entropy, snapshots)
-        if config is None:
-            config = raft.Config(
-                id=founding.member,
-                retain_entries=0,  # there are no followers
-                purge_step_entries=1,
-                max_entry_bytes=MAX_ENTRY_BYTES,
-                max_version=CLUSTER_VERSION,
-            )
-        config = evolve(config, id=founding.member, incarnation=self.identity.incarnation)
+        config = evolve(config or STANDALONE_CONFIG, id=founding.member, incarnation=self.identity.incarnation)
         self._core = raft.Raft(config, recovered, entropy.u64, clock.monotonic())
         self._replica = Replica(
             self._core,
