@@ -206,6 +206,11 @@ def test_an_edit_that_would_park_runs_is_found(data, change, run_ids, path, text
         assert text in title
 
 
+def test_a_history_is_read_in_pages(data, monkeypatch):
+    monkeypatch.setattr("graft.engine.driver.activations.MAX_BATCH", 1)
+    assert sorted(problems(check(data, "sub-flow"))) == ["order-1", "order-2"]
+
+
 def test_a_changed_sleep_would_not_park_a_run(data):
     assert problems(check(data, "sleep")) == {}
 
