@@ -123,7 +123,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "CreateToken", pb.CreateTokenRequest(id="0" * 32, name="ci", roles=["author"], lifetime_seconds=60)
     yield "Audit", pb.AuditRequest(chain="changes", start=1)
     yield "CheckRun", pb.CheckRunRequest(run_id="live", plan=plan, base="/")
-    yield "OutlineReplay", pb.GetRequest(run_id="live")
+    yield "OutlineReplay", pb.OutlineReplayRequest(run_id="live")
     yield "ReadTrial", pb.TrialRequest(run_id="live", scope=1, start=1)
     yield "Quota", pb.QuotaRequest()
     yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])

@@ -22,12 +22,11 @@ if TYPE_CHECKING:
     from graft.api.access import AuditPage, IssuedToken, Receipt, TokenView
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import AppView, Deploy, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
-    from graft.api.inspection import Inspection, LogQuery, LogSlice, R
+    from graft.api.inspection import Inspection, LogQuery, LogSlice, R, ReplayOutline, RunCheck, TrialInput
     from graft.api.interaction import PublishedView, ReplyView, StreamPage
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
     from graft.api.operations import Operation
-    from graft.api.replay_checks import ReplayOutline, RunCheck, TrialInput
     from graft.api.resources import CachedView, QuotaView, ResourceView
     from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (

@@ -35,7 +35,6 @@ from graft.api.membership import (
     RegionLoss,
     RegionReport,
 )
-from graft.api.replay_checks import NeededFunction, ReplayOutline, RunCheck, TrialInput
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
@@ -85,7 +84,6 @@ RECORDS: Final[tuple[type, ...]] = (
     QuotaView,
     CallView,
     *(PublishedView, ReplyView, StreamItem, StreamPage),
-    *(RunCheck, NeededFunction, ReplayOutline, TrialInput),
 )
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
-from graft.api.replay_checks import FINISHED, INCOMPATIBLE, UNCHECKED, RunCheck
+from graft.api.inspection import FINISHED, INCOMPATIBLE, UNCHECKED, RunCheck
 from graft.api.run_query import RunQuery
 from graft.errors import Denied, GraftError, NoQuorum, Rejected, UnknownFlow, UnknownRun, Unreachable
 from graft.plan import ErrorRecord

@@ -43,7 +43,7 @@ from graft.api.access import (
 from graft.api.bundle_contents import BundleContents, SentBundle
 from graft.api.deployed_flows import CompiledFlow, deployed_start, package_flow, with_bundle
 from graft.api.deployments import AppView, Deploy, DeploymentSummary, DeploymentView, ScheduleView, WorkerView
-from graft.api.inspection import Inspection, LogQuery, LogSlice
+from graft.api.inspection import Inspection, LogQuery, LogSlice, ReplayOutline, RunCheck, TrialInput
 from graft.api.interaction import (
     WAIT_SECONDS,
     PublishedState,
@@ -59,7 +59,6 @@ from graft.api.interaction import (
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost
-from graft.api.replay_checks import ReplayOutline, RunCheck, TrialInput
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_monitor import RunMonitor

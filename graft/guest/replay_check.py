@@ -17,10 +17,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from graft.api.replay_checks import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
+from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
 from graft.app.flows.values import download_blob
 from graft.app.live_checks import check_runs, unfinished_app_runs
-from graft.engine.driver.trials import follow_pages
 from graft.engine.records import NONE
 from graft.expressions import ProgramCache
 from graft.guest.targets import Targets
@@ -35,6 +34,7 @@ from graft.service.replay_checks import judge_trials
 from graft.storage.blobs import BlobDirectory
 from graft.usercode import TargetProblem
 from graft.worker.assignment import Assignment, Outcome
+from graft.worker.page_requests import follow_pages
 from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:

@@ -264,7 +264,7 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     # The number of entries that the coroutine has read. The next page starts at this index.
     consumed: Number = 0
     # True if it stopped for lack of the entries from `consumed` on. The member then starts the attempt again with that
-    # page, and records nothing (`graft.engine.driver.activations.requested_page`).
+    # page, and records nothing (`graft.worker.page_requests`).
     needs_page: bool = False
     # The last position whose calls and cancellations are all recorded, once this activation is.
     seen: Number = 0

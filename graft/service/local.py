@@ -49,12 +49,11 @@ if TYPE_CHECKING:
     from graft.api.access import IssuedToken, Receipt, TokenView
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy, WorkerView
-    from graft.api.inspection import LogQuery, LogSlice
+    from graft.api.inspection import LogQuery, LogSlice, RunCheck
     from graft.api.interaction import ReplyView
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
-    from graft.api.replay_checks import RunCheck
     from graft.api.resources import QuotaView
     from graft.api.runs import (
         EventView,

@@ -25,9 +25,8 @@ from graft.statuses import FINAL, INTERRUPTED
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, TokenView
     from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
-    from graft.api.inspection import Inspection
+    from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
-    from graft.api.replay_checks import ReplayOutline, TrialInput
     from graft.api.resources import CachedView, ResourceView
     from graft.api.runs import (
         ArtifactView,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from graft.api.replay_checks import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED, RunCheck
+from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED, RunCheck
 from graft.engine.driver.host import Host
 from graft.engine.driver.trials import ContinuingScopes, current_replay, trial_error, try_replay, unfinished_flows
 from graft.engine.records import Run

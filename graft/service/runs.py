@@ -92,7 +92,7 @@ from graft.service.upgrades import (
 from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
 
 if TYPE_CHECKING:
-    from graft.api.replay_checks import RunCheck
+    from graft.api.inspection import RunCheck
     from graft.service.tokens import TokenOperations
     from graft.service.triggers.deliveries import DeliveryLog
     from graft.service.triggers.firing import Firing

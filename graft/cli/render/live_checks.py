@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from graft.api.replay_checks import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED
+from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED
 from graft.formatting import counted, join_names
 from graft.safe_text import plain_text
 

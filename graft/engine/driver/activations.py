@@ -62,26 +62,10 @@ from graft.plan.placement import with_executor
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.references import decode_and_validate
 from graft.plan.spilled import decode_stored
-from graft.worker.assignment import Outcome
 
 # The name of a call becomes part of a step's path, so it must be an identifier, possibly with hyphens.
 _NAME: Final = re.compile(r"[^\W\d][\w-]*")
 _encode: Final = msgspec.json.Encoder().encode
-
-
-def requested_page(outcome: Outcome) -> int | None:
-    """Return the index from which an activation needs its journal, or None if it has something to record.
-
-    For such a request, `graft.engine.driver.attempts.Attempts.settled` queues the same attempt again with that index.
-    """
-    # The field is encoded near the start and only if it is true, so most activations need not be decoded here.
-    if outcome.adds is None or b'"needs_page"' not in outcome.adds[:64]:
-        return None
-    try:
-        return decode_activation(outcome.adds).consumed
-    except ValueError:
-        # `Activations.validate` reports the malformed activation.
-        return None
 
 
 def page_variable(page: JournalPage) -> dict[str, Any]:

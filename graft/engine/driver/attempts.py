@@ -31,7 +31,6 @@ from graft.engine.commands import (
     Success,
     as_settled,
 )
-from graft.engine.driver.activations import requested_page
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.chunks import ChunkQueue
 from graft.engine.driver.engine_time import EngineTime
@@ -44,6 +43,7 @@ from graft.ids import StepKey
 from graft.interfaces import Counter
 from graft.statuses import PARTLY_UNDONE, SUSPENDED
 from graft.worker.assignment import Assignment, JobHandle, Outcome
+from graft.worker.page_requests import requested_page
 
 SETTLED: Final = Counter("graft_attempts_settled_total", "Attempts finished on this member, by status.", ("status",))
 MAX_SUBMITTED_BYTES: Final = 8 << 20

@@ -10,11 +10,11 @@ meantime and the new code disagrees with that, the real replay parks it.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from graft.engine.commands import UpgradeRun
-from graft.engine.driver.activations import JournalReader, page_variable, requested_page
+from graft.engine.driver.activations import JournalReader, page_variable
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import BlockGraph, plan_graph
@@ -27,6 +27,7 @@ from graft.plan.apps import split_app_base
 from graft.plan.calls import HISTORY_VERSION, JOURNAL, JournalPage
 from graft.plan.spilled import decode_stored
 from graft.statuses import FINAL
+from graft.worker.page_requests import follow_pages
 
 if TYPE_CHECKING:
     from graft.engine.driver.host import Host
@@ -80,15 +81,6 @@ def trial_error(outcome: Outcome) -> ErrorRecord | None:
 def trial_token(generation: int) -> int:
     """Return a fencing token of a run's next generation, which is so large that no real attempt has it."""
     return generation << 32 | 1 << 31 | secrets.randbits(31)
-
-
-async def follow_pages(activate: Callable[[int], Awaitable[Outcome]]) -> Outcome:
-    """Run a trial with each page that it requests, and return its last outcome. `activate` takes the page's start."""
-    start: int | None = 0
-    while start is not None:
-        outcome = await activate(start)
-        start = None if outcome.adds is None else requested_page(outcome)
-    return outcome
 
 
 async def try_replay(

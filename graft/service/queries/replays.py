@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from graft.api.replay_checks import NeededFunction, ReplayOutline, TrialInput
+from graft.api.inspection import NeededFunction, ReplayOutline, TrialInput
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.driver.trials import TrialLookup, current_replay, trial_page, unfinished_flows

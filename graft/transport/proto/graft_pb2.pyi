@@ -43,6 +43,10 @@ from graft.transport.proto.records_pb2 import LogQuery as LogQuery
 from graft.transport.proto.records_pb2 import LogPosition as LogPosition
 from graft.transport.proto.records_pb2 import LogSlice as LogSlice
 from graft.transport.proto.records_pb2 import LocatedLine as LocatedLine
+from graft.transport.proto.records_pb2 import RunCheck as RunCheck
+from graft.transport.proto.records_pb2 import NeededFunction as NeededFunction
+from graft.transport.proto.records_pb2 import ReplayOutline as ReplayOutline
+from graft.transport.proto.records_pb2 import TrialInput as TrialInput
 from graft.transport.proto.records_pb2 import InboxItem as InboxItem
 from graft.transport.proto.records_pb2 import ArtifactView as ArtifactView
 from graft.transport.proto.records_pb2 import ScheduleView as ScheduleView
@@ -65,10 +69,6 @@ from graft.transport.proto.records_pb2 import PublishedView as PublishedView
 from graft.transport.proto.records_pb2 import ReplyView as ReplyView
 from graft.transport.proto.records_pb2 import StreamItem as StreamItem
 from graft.transport.proto.records_pb2 import StreamPage as StreamPage
-from graft.transport.proto.records_pb2 import RunCheck as RunCheck
-from graft.transport.proto.records_pb2 import NeededFunction as NeededFunction
-from graft.transport.proto.records_pb2 import ReplayOutline as ReplayOutline
-from graft.transport.proto.records_pb2 import TrialInput as TrialInput
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -710,6 +710,14 @@ class CheckRunRequest(_message.Message):
     plan: bytes
     base: str
     def __init__(self, run_id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ...) -> None: ...
+
+class OutlineReplayRequest(_message.Message):
+    __slots__ = ("run_id", "read")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    read: Read
+    def __init__(self, run_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class TrialRequest(_message.Message):
     __slots__ = ("run_id", "scope", "start", "read")

@@ -763,6 +763,50 @@ class LocatedLine(_message.Message):
     end: int
     def __init__(self, line: _Optional[_Union[LogLine, _Mapping]] = ..., file: _Optional[str] = ..., start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
 
+class RunCheck(_message.Message):
+    __slots__ = ("run_id", "verdict", "error", "old_branches")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    VERDICT_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    OLD_BRANCHES_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    verdict: str
+    error: bytes
+    old_branches: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., verdict: _Optional[str] = ..., error: _Optional[bytes] = ..., old_branches: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class NeededFunction(_message.Message):
+    __slots__ = ("path", "node", "directory")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    node: bytes
+    directory: str
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[bytes] = ..., directory: _Optional[str] = ...) -> None: ...
+
+class ReplayOutline(_message.Message):
+    __slots__ = ("flow", "is_finished", "scopes", "functions")
+    FLOW_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    SCOPES_FIELD_NUMBER: _ClassVar[int]
+    FUNCTIONS_FIELD_NUMBER: _ClassVar[int]
+    flow: str
+    is_finished: bool
+    scopes: _containers.RepeatedScalarFieldContainer[int]
+    functions: _containers.RepeatedCompositeFieldContainer[NeededFunction]
+    def __init__(self, flow: _Optional[str] = ..., is_finished: bool = ..., scopes: _Optional[_Iterable[int]] = ..., functions: _Optional[_Iterable[_Union[NeededFunction, _Mapping]]] = ...) -> None: ...
+
+class TrialInput(_message.Message):
+    __slots__ = ("function", "variables", "hidden")
+    FUNCTION_FIELD_NUMBER: _ClassVar[int]
+    VARIABLES_FIELD_NUMBER: _ClassVar[int]
+    HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    function: NeededFunction
+    variables: bytes
+    hidden: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, function: _Optional[_Union[NeededFunction, _Mapping]] = ..., variables: _Optional[bytes] = ..., hidden: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class InboxItem(_message.Message):
     __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns")
     class FieldsEntry(_message.Message):
@@ -1136,47 +1180,3 @@ class StreamPage(_message.Message):
     end: int
     is_last: bool
     def __init__(self, items: _Optional[_Iterable[_Union[StreamItem, _Mapping]]] = ..., end: _Optional[int] = ..., is_last: bool = ...) -> None: ...
-
-class RunCheck(_message.Message):
-    __slots__ = ("run_id", "verdict", "error", "old_branches")
-    RUN_ID_FIELD_NUMBER: _ClassVar[int]
-    VERDICT_FIELD_NUMBER: _ClassVar[int]
-    ERROR_FIELD_NUMBER: _ClassVar[int]
-    OLD_BRANCHES_FIELD_NUMBER: _ClassVar[int]
-    run_id: str
-    verdict: str
-    error: bytes
-    old_branches: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_id: _Optional[str] = ..., verdict: _Optional[str] = ..., error: _Optional[bytes] = ..., old_branches: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class NeededFunction(_message.Message):
-    __slots__ = ("path", "node", "directory")
-    PATH_FIELD_NUMBER: _ClassVar[int]
-    NODE_FIELD_NUMBER: _ClassVar[int]
-    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
-    path: str
-    node: bytes
-    directory: str
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[bytes] = ..., directory: _Optional[str] = ...) -> None: ...
-
-class ReplayOutline(_message.Message):
-    __slots__ = ("flow", "is_finished", "scopes", "functions")
-    FLOW_FIELD_NUMBER: _ClassVar[int]
-    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
-    SCOPES_FIELD_NUMBER: _ClassVar[int]
-    FUNCTIONS_FIELD_NUMBER: _ClassVar[int]
-    flow: str
-    is_finished: bool
-    scopes: _containers.RepeatedScalarFieldContainer[int]
-    functions: _containers.RepeatedCompositeFieldContainer[NeededFunction]
-    def __init__(self, flow: _Optional[str] = ..., is_finished: bool = ..., scopes: _Optional[_Iterable[int]] = ..., functions: _Optional[_Iterable[_Union[NeededFunction, _Mapping]]] = ...) -> None: ...
-
-class TrialInput(_message.Message):
-    __slots__ = ("function", "variables", "hidden")
-    FUNCTION_FIELD_NUMBER: _ClassVar[int]
-    VARIABLES_FIELD_NUMBER: _ClassVar[int]
-    HIDDEN_FIELD_NUMBER: _ClassVar[int]
-    function: NeededFunction
-    variables: bytes
-    hidden: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, function: _Optional[_Union[NeededFunction, _Mapping]] = ..., variables: _Optional[bytes] = ..., hidden: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -20,8 +20,8 @@ from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.validators import without_validators
 
 if TYPE_CHECKING:
+    from graft.api.inspection import RunCheck
     from graft.api.protocol import Service
-    from graft.api.replay_checks import RunCheck
     from graft.app.location import Location
     from graft.guest.app import App
     from graft_dsl import Compiled
