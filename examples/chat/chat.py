@@ -3,8 +3,10 @@
 from pydantic_ai import Agent, ModelMessage
 
 import graft
-from graft import Retry, approval, flow, task
+from graft import Retry, approval, task
 from graft.pydantic_ai import GraftDurability
+
+app = graft.App("chat")
 
 ORDERS = {"A17": {"item": "kettle", "cents": 3490}}
 
@@ -38,7 +40,7 @@ async def refund(order: str) -> str:
     return await pay_back(order)
 
 
-@flow
+@app.flow
 async def conversation() -> None:
     history: list[ModelMessage] = []
     messages = graft.requests("say", str)

@@ -4,7 +4,7 @@ import json
 from contextlib import asynccontextmanager
 from typing import Annotated
 
-from chat import conversation
+from chat import app, conversation
 from fastapi import FastAPI, Header
 from fastapi.responses import JSONResponse, StreamingResponse
 from pydantic import BaseModel
@@ -24,35 +24,35 @@ class Review(BaseModel):
 
 @asynccontextmanager
 async def lifespan(_: FastAPI):
-    await graft.aresume_runs(conversation)
-    yield
+    async with app:
+        yield
 
 
-app = FastAPI(lifespan=lifespan)
+api = FastAPI(lifespan=lifespan)
 
 
-@app.exception_handler(GraftError)
+@api.exception_handler(GraftError)
 def refuse(_, error: GraftError) -> JSONResponse:
     return JSONResponse({"error": error.message}, 404 if isinstance(error, UnknownRun) else 409)
 
 
-@app.post("/chats/{chat}/messages")
+@api.post("/chats/{chat}/messages")
 async def say(chat: str, message: Message) -> str:
     return await graft.arequest_with_start(conversation, "say", message.text, id=f"chat-{chat}", request_id=message.id)
 
 
-@app.get("/chats/{chat}")
+@api.get("/chats/{chat}")
 async def state(chat: str) -> dict:
     return await (await graft.aget_run(f"chat-{chat}")).state()
 
 
-@app.post("/chats/{chat}/review")
+@api.post("/chats/{chat}/review")
 async def review(chat: str, review: Review) -> None:
     run = await graft.aget_run(f"chat-{chat}")
     await (run.approve() if review.approved else run.reject())
 
 
-@app.get("/chats/{chat}/stream")
+@api.get("/chats/{chat}/stream")
 async def stream(chat: str, last_event_id: Annotated[int, Header()] = 0) -> StreamingResponse:
     run = await graft.aget_run(f"chat-{chat}")
     events = (

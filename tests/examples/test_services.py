@@ -63,7 +63,7 @@ class Chat:
 
     def start(self):
         variables = {"OPENAI_BASE_URL": f"http://127.0.0.1:{self.model.server_port}", "OPENAI_API_KEY": "unused"}
-        command = [sys.executable, "-m", "uvicorn", "service:app", "--port", self.address.rpartition(":")[2]]
+        command = [sys.executable, "-m", "uvicorn", "service:api", "--port", self.address.rpartition(":")[2]]
         self.process = subprocess.Popen(command, cwd=self.directory, env=os.environ | variables | {"NO_PROXY": "*"})
         self.stack.callback(self.kill)
         until_sync(lambda: self.state() is not None, TIMEOUT_SECONDS)

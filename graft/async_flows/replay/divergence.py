@@ -20,7 +20,7 @@ EXCERPT_CONTEXT: Final = 20  # characters before the first one that differs
 _ABSENT: Final = object()
 _RULE: Final = (
     "an async flow must make the same calls on every replay: move clocks, randomness, files and variables of the "
-    "environment into tasks, and sort sets"
+    "environment into tasks, and sort sets; if you have edited the flow, put the change under `graft.patched`"
 )
 
 
