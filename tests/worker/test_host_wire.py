@@ -21,6 +21,7 @@ from graft.expressions import ProgramCache
 from graft.plan import DeclaredSecret, ErrorRecord, ForEach, Node, Retry, StateField
 from graft.plan.actions import PythonAction, RunAction
 from graft.plan.artifacts import stored_file
+from graft.plan.calls import Activation, encode_activation
 from graft.plan.codec import decode_node, encode_node
 from graft.worker import Assignment, Outcome
 from graft.worker.hosts import wire
@@ -146,6 +147,18 @@ def test_failure_round_trip(error: ErrorRecord, status: Any, retry_after_ms: int
     got = read_outcome(sent, a)
     assert (got.status, got.value, got.retry_after_ms) == (sent.status, None, sent.retry_after_ms)
     assert got.error == attrs.evolve(error, node=a.path, attempt=a.attempt)
+
+
+def test_an_inline_step_may_only_request_a_page() -> None:
+    """A host that lacks the closure replays the flow, and may need another part of the journal for that."""
+    inline = assignment(node=Node("ask", PythonAction("a:b", role="inline")))
+    request = Outcome("suspended", adds=encode_activation(Activation(1, 7, needs_page=True)))
+    assert repr(read_outcome(request, inline)) == repr(request)
+    for adds in (encode_activation(Activation(1, 7)), b"[]", None):
+        with pytest.raises(wire.ProtocolError):
+            read_outcome(Outcome("suspended", adds=adds), inline)
+    with pytest.raises(wire.ProtocolError):
+        read_outcome(request, assignment(node=Node("ask", PythonAction("a:b"))))
 
 
 def test_huge_error_is_truncated() -> None:

@@ -29,7 +29,14 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.added_nodes import MAX_ADDED_BYTES
 from graft.plan.artifacts import HASH, describes_stored_files
-from graft.plan.calls import MAX_ATTEMPT_CHUNK_BYTES, MAX_CHUNK_BYTES, needs_coroutine
+from graft.plan.calls import (
+    MAX_ATTEMPT_CHUNK_BYTES,
+    MAX_CHUNK_BYTES,
+    Activation,
+    decode_activation,
+    encode_activation,
+    needs_coroutine,
+)
 from graft.plan.codec import frozen as frozen_value
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
@@ -294,6 +301,8 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         _parse_json(outcome.value, INLINE_BYTES)
     if (activation := outcome.adds if role == "flow" else None) is not None:
         _parse_json(activation, MAX_ADDED_BYTES)
+    elif role == "inline" and status == SUSPENDED and outcome.adds is not None:
+        activation = _page_request(outcome.adds)
     if error is not None:
         error = attrs.evolve(
             _limit_causes(error),
@@ -317,6 +326,18 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         lacks=outcome.lacks,
         is_permanent=outcome.is_permanent,
     )
+
+
+def _page_request(encoded: bytes) -> bytes:
+    """Return an inline step's request for a page of its flow's journal. It may report nothing else."""
+    _parse_json(encoded, MAX_ADDED_BYTES)
+    try:
+        activation = decode_activation(encoded)
+    except ValueError:
+        raise ProtocolError("a malformed activation") from None
+    if not activation.needs_page:
+        raise ProtocolError("an activation from an inline step")
+    return encode_activation(Activation(activation.epoch, activation.consumed, needs_page=True))
 
 
 def _check_success(outcome: Outcome, assignment: Assignment) -> None:
