@@ -28,17 +28,17 @@ async def create(charge: Charge, request: Request) -> str:
 
 
 @api.get("/charges")
-async def find(reference: str) -> str | None:
-    return next((receipt for receipt, charge in ledger.items() if charge.reference == reference), None)
+def find(reference: str) -> str | None:
+    return next((receipt for receipt, charge in ledger.copy().items() if charge.reference == reference), None)
 
 
 @api.post("/refunds")
-async def refund(order_id: str) -> None:
-    for charge in ledger.values():
+def refund(order_id: str) -> None:
+    for charge in ledger.copy().values():
         if charge.order_id == order_id:
             charge.is_refunded = True
 
 
 @api.get("/ledger")
-async def show_ledger() -> dict[str, Charge]:
-    return ledger
+def show_ledger() -> dict[str, Charge]:
+    return ledger.copy()

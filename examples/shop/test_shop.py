@@ -10,6 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 from flows import app, check_stock
 from payments import Declined
+from psycopg.conninfo import make_conninfo
 from web import api
 
 import graft
@@ -20,7 +21,7 @@ CART = {"item": "mug", "count": 2, "card": "visa"}
 @pytest.fixture
 def db(monkeypatch):
     schema = f"test_{uuid.uuid4().hex}"
-    url = psycopg.conninfo.make_conninfo(os.environ["DATABASE_URL"], options=f"-csearch_path={schema}")
+    url = make_conninfo(os.environ["DATABASE_URL"], options=f"-csearch_path={schema}")
     monkeypatch.setenv("DATABASE_URL", url)
     with psycopg.connect(url, autocommit=True) as db:
         db.execute(f"CREATE SCHEMA {schema}".encode())
