@@ -25,8 +25,9 @@ from graft_dsl.python.app_flows import AppFlowDecorator
 
 if TYPE_CHECKING:
     from graft.guest.attachment import ReleaseOffer
+    from graft.guest.invocation import AroundStep
     from graft.guest.targets import Targets
-    from graft.guest.worker import AroundStep, Guest
+    from graft.guest.worker import Guest
     from graft.guest.worker_thread import Loop
     from graft_dsl.python.steps import FlowFunction
 
@@ -228,7 +229,7 @@ class App:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.presence.leave(EVENT_LOOP)
+        await self.presence.leave(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
     def testing(self) -> AppTest:
         """Return a context manager, for `with` or `async with`, that enters the app on a private, temporary engine.
@@ -262,7 +263,7 @@ class AppTest:
         return self._app
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._app.presence.end_test(EVENT_LOOP)
+        await self._app.presence.end_test(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
 
 
 def parse_drain(drain: object) -> float:

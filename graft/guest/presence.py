@@ -119,7 +119,7 @@ class Presence:
             post(location, "ping")  # The engine starts while the worker does.
             await self._start_worker(waiter, self._test_loop)
         except BaseException:
-            await self.end_test(waiter)
+            await self.end_test(waiter)  # noqa: ASYNC102 - it shields itself
             raise
 
     async def end_test(self, waiter: Waiter) -> None:
@@ -154,7 +154,7 @@ class Presence:
         try:
             await self._worker.wait_started(waiter)
         except BaseException:
-            await self._stop_worker(waiter, self._app.drain_seconds)
+            await self._stop_worker(waiter, self._app.drain_seconds)  # noqa: ASYNC102 - it shields itself
             raise
 
     async def _stop_worker(self, waiter: Waiter, drain_seconds: float) -> None:

@@ -122,7 +122,7 @@ class WorkerThread:
             if self._location.is_temporary:
                 offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
             trio.run(self._serve_until_stopped, offer)
-        except BaseException as error:
+        except BaseException as error:  # noqa: ASYNC103 - raised in the task that enters
             if self._started.done():
                 logger.exception("The worker of the app %s failed", self._app.name)
             else:
