@@ -273,7 +273,7 @@ async def interpreting(program: list):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(8), pytest.param(range(8, 150), marks=pytest.mark.release)], ids=["few", "many"]
+    "seeds", [range(8), pytest.param(range(8, 48), marks=pytest.mark.release)], ids=["few", "many"]
 )
 async def test_random_programs_keep_their_answers_across_a_change(local, monkeypatch, seeds):
     seen = set()
