@@ -6,18 +6,20 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Sequence
 from contextlib import closing
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.dispatch.apps.workers import AppAttempt, AppWorkers
+from graft.dispatch.apps.attempts import AppAttempt
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.environment import AttachedWorker
+from graft.engine.driver.host import Host
 from graft.errors import StorageError
+from graft.ids import StepKey
 from graft.namespaces import qualify
 from graft.plan.apps import NO_WORKER, slot_kind
 from graft.plan.calls import is_function
@@ -34,10 +36,31 @@ FUNCTION_SLOTS: Final = 128  # flow functions per worker, apart from its `max_st
 MIN_LEASE_HEARTBEATS: Final = 3
 
 
+class WorkerPool(Protocol):
+    """The workers of a member: see `graft.dispatch.apps.workers`."""
+
+    host: Host
+
+    @property
+    def lease_seconds(self) -> float: ...
+
+    def refusal(self) -> str: ...
+
+    def add(self, worker: WorkerConnection) -> None: ...
+
+    def remove(self, worker: WorkerConnection) -> None: ...
+
+    def update_slots(self) -> None: ...
+
+    async def wait_registered(self) -> None: ...
+
+    def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None: ...
+
+
 class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     """An attached worker, whose certificate expires at the Unix time `expires_at`."""
 
-    def __init__(self, pool: AppWorkers, worker: AttachedWorker, expires_at: float) -> None:
+    def __init__(self, pool: WorkerPool, worker: AttachedWorker, expires_at: float) -> None:
         super().__init__(wire.FrameReader(app_wire.FROM_WORKER, wire.FRAME_MARGIN))
         self._pool = pool
         self._host = pool.host

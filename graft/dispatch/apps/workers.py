@@ -10,11 +10,13 @@ from __future__ import annotations
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
 
+from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
 from graft.engine.commands import AttemptId, ConfirmEnded
 from graft.engine.driver.environment import AttachedWorker
@@ -22,13 +24,11 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
-from graft.namespaces import namespace_of, qualify
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, slot_kind
-from graft.plan.calls import is_function, needs_coroutine
+from graft.plan.apps import NO_WORKER
+from graft.plan.calls import needs_coroutine
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
-from graft.worker.hosts.exchange import SentAttempt
 from graft.worker.workspace import NO_WORKSPACE
 
 if TYPE_CHECKING:
@@ -36,33 +36,6 @@ if TYPE_CHECKING:
 
 MAX_COROUTINES: Final = 50_000  # whose workers are remembered
 RETRY_SECONDS: Final = 0.1
-
-
-class AppAttempt(SentAttempt):
-    """An unsettled attempt of an app. `worker` is None while it is queued."""
-
-    def __init__(self, assignment: Assignment, settle: Settle) -> None:
-        super().__init__(assignment, settle)
-        self.kind = kind_of(assignment)
-        self.worker: WorkerConnection | None = None
-        self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied
-
-    def lost(self, type: str, title: str) -> Outcome:
-        return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path, self.assignment.attempt))
-
-    def failed(self, type: str, title: str) -> Outcome:
-        return replace(self.lost(type, title), status="failed")
-
-
-def stored_app(assignment: Assignment) -> str:
-    assert assignment.app is not None, "the attempt does not belong to an app"
-    return qualify(namespace_of(assignment.run_id), assignment.app.app)
-
-
-def kind_of(assignment: Assignment) -> str:
-    """Return the kind of slot that an attempt of an app occupies."""
-    assert assignment.app is not None, "the attempt does not belong to an app"
-    return slot_kind(stored_app(assignment), assignment.app.release, is_function=is_function(assignment.node))
 
 
 class AppWorkers(Stage, MemberObserver):
@@ -217,8 +190,8 @@ class AppWorkers(Stage, MemberObserver):
         if attempt is None or attempt.cancelled:
             return
         attempt.cancelled = True
-        if attempt.worker is not None:
-            attempt.worker.cancel(attempt)
+        if attempt.send_cancel is not None:
+            attempt.send_cancel()
             return
         self._dequeue(attempt)
         self._soon(self._cancel_unstarted, attempt)
@@ -265,7 +238,7 @@ class AppWorkers(Stage, MemberObserver):
         return worker
 
     def _send(self, attempt: AppAttempt, worker: WorkerConnection) -> None:
-        attempt.worker = worker
+        attempt.send_cancel = partial(worker.cancel, attempt)
         try:
             worker.start(attempt)
         except Exception as error:
