@@ -157,7 +157,6 @@ def test_graft_worker_explains_a_bad_target(project, arguments, problem):
 
 @pytest.mark.release
 def test_a_plain_flow_warns_once_while_django_s_test_database_is_active(project):
-    pytest.importorskip("django")
     project.write("shop.py", SHOP + "\n@graft.flow\nasync def plain(): ...\n")
     done = project.python(
         """
