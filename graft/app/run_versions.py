@@ -56,8 +56,6 @@ async def read_versions(reader: RunReader, run: RunView) -> RunVersions:
     """Find a run's version. Of several with the same content, that is the current one or else the newest."""
     if HOOK_MARK in run.run_id:  # a hook belongs to the run that triggered it
         return RunVersions()
-    if run.app:  # Its code is that of its release, and a retry always moves it to the current one.
-        return RunVersions()
     try:
         current = await reader.deployment(run.name)
     except UnknownFlow:

@@ -177,7 +177,7 @@ async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
     (warning,) = (await select_ship(base=Path("app:shop/B"), sees_files=True)).warnings
     assert "another release" in warning
     retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="")
-    assert retry.description[1:] == ["  runs again: ship", "  keeps: pay"]
+    assert retry.description[1:] == ["  runs again: ship", "  keeps: pay", "  moves to the current release, B"]
 
 
 async def test_a_namespace_sees_only_its_own_apps(shop):

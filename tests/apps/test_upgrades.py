@@ -60,7 +60,10 @@ def data(tmp_path):
 
 
 @pytest.fixture
-def command(data, capsys):
+def command(data, capsys, monkeypatch):
+    # A preview must not settle for a stale read of the directory.
+    monkeypatch.setattr("graft.cli.read_session.FLUSH_TIMEOUT_SECONDS", DEFAULT_TIMEOUT_SECONDS)
+
     def call(*argv):
         capsys.readouterr()
         return CommandResult(main([*argv, "--data", str(data)]), *capsys.readouterr())
