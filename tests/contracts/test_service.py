@@ -437,3 +437,25 @@ async def test_schedules(harness):
     assert list(await service.remove_schedules([name, "missing"])) == [name]
     with pytest.raises(UsageError):
         await service.trigger_schedule(name)
+
+
+@every_reader
+async def test_replay_checks_and_apps(harness):
+    service, file = harness.service, harness.base / f"checked_{harness.kind}.py"
+    file.write_text(TALKING)
+    plan = compile_flow(str(file)).plan
+    await service.start_run(Start(plan, base=harness.base, run_id="plain"))
+    await service.start_run(Start(plan, base="app:shop/v1", run_id="r"))
+    assert (await service.check_run("plain")).verdict == "replayed"
+    with pytest.raises(RunConflict, match="belongs to the app shop"):
+        await service.check_run("r")
+    async with harness.reader() as reader:
+        assert [app.name for app in await reader.apps()] == ["shop"]
+        if harness.kind != "stored":  # That reader asks the owner, which it cannot do from an event loop.
+            assert not await reader.workers()
+        outline = await reader.replay_outline("r")
+        assert (outline.flow, outline.scopes) == ("talk", (0,))
+        assert (await reader.trial_input("r", 0, 0)).function == outline.functions[0]
+        for run_id, scope in (("plain", 0), ("r", 7)):
+            with pytest.raises(RunConflict):
+                await reader.trial_input(run_id, scope, 0)
