@@ -1,6 +1,6 @@
-"""Async flows through the library, compared with DBOS on SQLite and with DAG flows.
+"""Async flows through the library, compared with DBOS on SQLite, with an app and with DAG flows.
 
-    python -m tests.bench.bench_async [speed] [history] [memory] [--rounds 5] [--waiting 20000]
+    python -m tests.bench.bench_async [speed] [app] [history] [memory] [--rounds 5] [--waiting 20000]
 
 Steps are async functions that add one, and every result is checked. Both systems have default settings and sync to
 disk. They take turns in each round, after one run of each flow, and the medians are reported.
@@ -13,6 +13,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib.util import find_spec
@@ -22,9 +23,13 @@ from statistics import median
 from typing import Final
 
 from graft.plan.calls import MAX_CALLS
+from graft.storage import LOCK, read_lock_owner
 from tests.bench.bench_deployed import CALLER, DBOS, GRAFT, memory_mib, run_batch
+from tests.bench.members import descendants
 
 MARK_EVERY: Final = 5000
+IDLE_SECONDS: Final = 30
+APP: Final = GRAFT | {"imports": "import graft\napp = graft.App('bench')", "flow": "app.flow"}
 WORKLOAD: Final = """\
 import asyncio
 import time
@@ -52,7 +57,7 @@ async def fan(number: int):
     return number + sum(await asyncio.gather(*(increment(0) for _ in range(1000))))
 """
 GRAFT_ONLY: Final = f"""
-@graft.flow
+@{{flow}}
 async def fan(number: int):
     results = []
 
@@ -97,8 +102,9 @@ SPEED: Final = {
 @contextmanager
 def open_caller(system: str) -> Iterator[tuple[subprocess.Popen[str], Path]]:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        syntax, extra = (DBOS, DBOS_ONLY) if system == "dbos" else (GRAFT, GRAFT_ONLY)
-        Path(directory, "workload.py").write_text(WORKLOAD.format_map(syntax) + extra)
+        syntax = {"dbos": DBOS, "app": APP}.get(system, GRAFT)
+        source = WORKLOAD + (DBOS_ONLY if system == "dbos" else GRAFT_ONLY)
+        Path(directory, "workload.py").write_text(source.format_map(syntax))
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         with subprocess.Popen([sys.executable, str(CALLER), system], cwd=directory, **pipes) as caller:
             yield caller, Path(directory)
@@ -114,6 +120,29 @@ def speed(options: argparse.Namespace) -> None:
             own, *other = map(median, zip(*rounds[1:], strict=True))
             compared = "".join(f"; DBOS {dbos:.2f} s; speed-up {dbos / own:.2f} (target {target})" for dbos in other)
             print(f"{title}: {own:.2f} s{compared}")
+
+
+def app(options: argparse.Namespace) -> None:
+    with open_caller("app") as (in_app, directory):
+        with open_caller("graft") as (in_library, _):
+            for title, (flow, count, _) in SPEED.items():
+                callers = (in_app, in_library)
+                rounds = [[run_batch(caller, flow, count)[0] for caller in callers] for _ in range(options.rounds + 1)]
+                own, library = map(median, zip(*rounds[1:], strict=True))
+                print(f"{title}: app {own:.2f} s; library {library:.2f} s; ratio {library / own:.2f} (target 0.8)")
+        time.sleep(IDLE_SECONDS / 3)  # the engine finishes its checkpoints
+        pids = list(descendants(os.getpid()))
+        assert read_lock_owner(directory / ".graft" / LOCK).pid in pids, "the daemon is not measured"
+        before = cpu_seconds(pids)
+        time.sleep(IDLE_SECONDS)
+        share = (cpu_seconds(pids) - before) / IDLE_SECONDS
+    print(f"An idle app, with its daemon and helpers ({len(pids)} processes): {share:.2%} of a core (target 1%)")
+
+
+def cpu_seconds(pids: list[int]) -> float:
+    """Return the user and system time that processes have used."""
+    rows = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
+    return sum(int(row[11]) + int(row[12]) for row in rows) / os.sysconf("SC_CLK_TCK")
 
 
 def history(options: argparse.Namespace) -> None:
@@ -138,7 +167,7 @@ def memory(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (speed, history, memory)}
+    parts = {part.__name__: part for part in (speed, app, history, memory)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
     parser.add_argument("--rounds", type=int, default=5)

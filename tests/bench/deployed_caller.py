@@ -1,7 +1,7 @@
-"""The calling program of benchmarks: `deployed_caller.py graft|dbos|park [SERVERS]`, in the workload's directory.
+"""The calling program of benchmarks: `deployed_caller.py graft|app|dbos|park [SERVERS]`, in the workload's directory.
 
 For each input line `FLOW COUNT`, it runs the flow COUNT times concurrently, checks the results, and prints the seconds.
-With `park`, it leaves each run once that waits for the signal `go`.
+With `app`, it enters the workload's app. With `park`, it leaves each run once that waits for the signal `go`.
 It uses only public interfaces, so that earlier releases can run it.
 """
 
@@ -9,6 +9,7 @@ import asyncio
 import os
 import sys
 import time
+from contextlib import nullcontext
 from importlib import import_module
 
 STEPS = {"waiting": 3, "noop": 5, "loop": 1000, "fan": 1000, "longest": 50_000}
@@ -48,7 +49,12 @@ def park_runner():
 
 
 async def main(system, *arguments):
-    run = {"graft": graft_runner, "dbos": dbos_runner, "park": park_runner}[system](*arguments)
+    run = {"graft": graft_runner, "app": graft_runner, "dbos": dbos_runner, "park": park_runner}[system](*arguments)
+    async with import_module("workload").app if system == "app" else nullcontext():
+        await run_batches(run)
+
+
+async def run_batches(run):
     while line := await asyncio.to_thread(sys.stdin.readline):
         flow, count = line.split()
         numbers = range(int(count))
