@@ -85,6 +85,13 @@ def release_of(stored_flow: str, base: str) -> AppRelease | None:
     return AppRelease(qualify(namespace_of(stored_flow), found.app), found.release)
 
 
+def is_same_app(first: str, second: str) -> bool:
+    """Return whether two bases are releases of one app."""
+    one = split_app_base(first)
+    other = split_app_base(second)
+    return one is not None and other is not None and one.app == other.app
+
+
 def release_key(stored_app: str, release: str) -> str:
     """Return the stored name of a release."""
     return f"{stored_app}@{release}"

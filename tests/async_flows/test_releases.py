@@ -428,7 +428,9 @@ async def test_a_release_cannot_weaken_a_recorded_approval(local, by):
     await local.reach("go")
     await ship(local)
     await local.runs.approve("r", "go", by="ann")
-    assert "called go(" in (await parked_error(local)).title
+    title = (await parked_error(local)).title
+    assert "called go(" in title
+    assert "was absent" not in title
 
 
 @WEAKER

@@ -79,7 +79,11 @@ def describe_templates(recorded: bytes, replayed: bytes) -> str:
     now = _action_of(replayed)
     for key in earlier | now:
         # The paths within an expression's tree would mean nothing to a user.
-        for first in _differences(earlier.get(key, _ABSENT), now.get(key, _ABSENT), ""):
+        whole = _Difference(key, earlier.get(key, _ABSENT), now.get(key, _ABSENT))
+        for first in _differences(whole.recorded, whole.replayed, ""):
+            if first.recorded is _ABSENT or first.replayed is _ABSENT:
+                # Without its path, an added or removed item would read as if the whole key were missing.
+                return _describe(whole)
             return _describe(first._replace(path=key))
     return ""
 

@@ -154,11 +154,3 @@ def due_successors(s: State) -> list[Release]:
 def promote(s: State, release: Release) -> None:
     """Make a release current because the current one has had no worker for too long."""
     _make_current(s, s.apps[release.app], release)
-
-
-def base_for_new_run(s: State, flow: str, base: str) -> str:
-    """Return the base of a new run: that of the current release, if `base` is another one of the flow's app."""
-    deployment = s.deployments.get(flow)
-    if deployment is not None and deployments.is_same_app(deployment.current.base, base):
-        return deployment.current.base
-    return base

@@ -43,13 +43,6 @@ def app_of(deployment: Deployment) -> str | None:
     return None if release is None else release.app
 
 
-def is_same_app(first: str, second: str) -> bool:
-    """Return whether two bases are releases of one app."""
-    one = split_app_base(first)
-    other = split_app_base(second)
-    return one is not None and other is not None and one.app == other.app
-
-
 def check_user_change(s: State, flow: str) -> str | None:
     """Return a rejection reason if a flow belongs to an app that has workers, which would contradict the change."""
     deployment = s.deployments.get(flow)

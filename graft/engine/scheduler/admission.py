@@ -13,12 +13,13 @@ from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
 from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
-from graft.engine.registries import apps, quotas
+from graft.engine.registries import quotas
 from graft.engine.scheduler import concurrency, fairness
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.state import State
 from graft.plan import Concurrency
+from graft.plan.apps import is_same_app
 from graft.statuses import FINAL
 
 EXISTS = "exists"  # rejection for an id in use, possibly by a duplicate of the same request
@@ -28,7 +29,9 @@ KEY_HELD = "try again when that has ended"  # ends the rejection of a retry that
 
 def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
     """Create a run without starting it. `id` must be unused."""
-    base = apps.base_for_new_run(s, graph.plan.stored_name, base)
+    deployment = s.deployments.get(graph.plan.stored_name)
+    if deployment is not None and is_same_app(deployment.current.base, base):
+        base = deployment.current.base  # The current release of an app owns its new runs.
     run = Run(
         no=s.meta.next_run, id=id, name=graph.plan.stored_name, plan=graph.hash, base=base, started_wall=s.meta.clock
     )
