@@ -25,6 +25,23 @@ TOKEN = "hunter2-hunter2"
 LARGE = 3 << 20
 
 
+def make_ship(needs_carrier):
+    """Return the task `ship` with one of two signatures."""
+    if needs_carrier:
+
+        @graft.task
+        async def ship(carrier: str) -> None:
+            pass
+
+    else:
+
+        @graft.task
+        async def ship() -> None:
+            pass
+
+    return ship
+
+
 def make_app(data, release="v2", change=""):
     """Return a release of one app. `change` names its edit."""
     app = graft.App("shop", data=data, release=release)
@@ -52,20 +69,12 @@ def make_app(data, release="v2", change=""):
         return "x" * LARGE
 
     @graft.task
-    async def ship() -> None:
-        pass
-
-    @graft.task
     async def alert() -> None:
         pass
 
     undo = pay_back if change == "undo" else refund
     hook = None if change == "hook" else alert
-    if change == "signature":
-
-        @graft.task
-        async def ship(carrier: str) -> None:
-            pass
+    ship = make_ship(needs_carrier=change == "signature")
 
     @graft.flow
     async def pack(item: str) -> None:

@@ -43,7 +43,7 @@ def write_flow(outer="title", inner="name", params=""):
 
 def start(graft, flow, *run_ids, flags=()):
     for run_id in run_ids:
-        result = graft("run", flow, "--id", run_id, "--title", f"the {run_id}", *flags)
+        result = graft("run", flow, "--id", run_id, "--title", f"post_{run_id}", *flags)
         assert result.code == 3, result.err
 
 
@@ -62,7 +62,7 @@ def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft
     changed = graft("check", "blog.py:post", "--live")
     assert changed.code == 1
     assert "2 runs cannot continue with this code: r1, r2\n  r1/publish/" in changed.out
-    assert "THE R1" in changed.out
+    assert "POST_R1" in changed.out
     # The runs keep their own code.
     assert graft("check", "post", "--live").code == 0
     assert graft("signal", "r1", "go").code == 0
@@ -99,7 +99,7 @@ def test_a_wrong_name_or_location_is_an_error(graft, write):
 def test_all_runs_are_upgraded_except_those_that_are_refused(graft):
     write_flow()
     start(graft, "blog.py:post", "r1", "r2", "r3")
-    write_flow(inner="name.replace('r2', 'R2')")
+    write_flow(inner="name.replace('r2', 'other')")
     command = ("upgrade", "--all", "--to", "blog.py:post")
 
     def outcomes(*flags):
@@ -155,7 +155,7 @@ def test_runs_that_a_library_upgrade_breaks_are_found_before_and_after_they_park
     library.slug = str.upper
     result = graft("check", "post", "--live")
     assert result.code == 1
-    assert '"the r1", and is now "THE R1"' in result.out
+    assert '"post_r1", and is now "POST_R1"' in result.out
     assert graft("runs", "--search", "does not match", "--json").out == ""
 
     downtime(3600)
