@@ -26,8 +26,8 @@ from graft_dsl.python.app_flows import AppFlowDecorator
 if TYPE_CHECKING:
     from graft.guest.attachment import ReleaseOffer
     from graft.guest.invocation import AroundStep
+    from graft.guest.process import Guest
     from graft.guest.targets import Targets
-    from graft.guest.worker import Guest
     from graft.guest.worker_thread import Loop
     from graft_dsl.python.steps import FlowFunction
 
@@ -183,7 +183,7 @@ class App:
 
     def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
         """Describe this release to a worker that runs async tasks on `loop`."""
-        from graft.guest.worker import Guest
+        from graft.guest.process import Guest
 
         return Guest(
             self.name,

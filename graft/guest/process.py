@@ -5,20 +5,23 @@ A step that this release cannot start fails with `REPLAY`, which parks its run u
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import sys
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import outcome
 import trio
-from attrs import evolve
+from attrs import evolve, frozen
 from msgspec.structs import replace
 
+from graft.async_flows.execution import Execution
 from graft.errors import UsageError
 from graft.guest.calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
-from graft.guest.invocation import Invocation
+from graft.guest.invocation import AroundStep, Invocation
 from graft.guest.logs import log_failure
 from graft.guest.refusals import check_node
 from graft.guest.targets import APP_MODULE, Targets
@@ -32,6 +35,7 @@ from graft.values import CodecError
 from graft.values.classes import prefer_imported_modules
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import RunningAttempt
+from graft.worker.code_provider import Resolver
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.async_flows import run_activation, run_inline_step
 from graft.worker.kinds.functions import (
@@ -40,20 +44,31 @@ from graft.worker.kinds.functions import (
     prepare_call,
     unpack_result,
 )
+from graft.worker.kinds.handlers import HANDLERS, Handler
 from graft.worker.python.asyncio_loop import shared_loop
 from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.exceptions import classify_exception
-from graft.worker.python.flow_host import FlowHost
 from graft.worker.python.thread_slots import ThreadSlot
-from graft.worker.worker_process import Resolver
-
-if TYPE_CHECKING:
-    from graft.guest.worker import Guest
+from graft_dsl.python.steps import FlowFunction
 
 STILL_RUNNING: Final = "the step was stopped, but its function has not returned, and cannot be forced to"
 _BINDING_ERROR: Final = "python.TypeError"  # the type with which a worker reports arguments that do not fit
+
+
+@frozen
+class Guest:
+    """A release of an app, and how its steps run in this process."""
+
+    app: str
+    release: str
+    flows: Mapping[str, FlowFunction]  # by name
+    directory: Path  # against which commands and relative paths resolve
+    loop: asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None = None  # None starts a background asyncio loop
+    around_step: Sequence[AroundStep] = ()  # the outermost first
+    max_steps: int = 64  # concurrent steps, apart from the functions of flows
+    is_guarded: bool = False  # refuse I/O in the functions of flows, with hooks that cannot be removed
 
 
 class GuestProcess:
@@ -79,6 +94,9 @@ class GuestProcess:
     def close(self) -> None:
         """Stop waiting for the functions of `once` steps. Their attempts will not settle."""
         self._is_closing = True
+
+    def handlers(self) -> Mapping[type[Any], Handler]:
+        return {**HANDLERS, PythonAction: self._run_python}
 
     async def admit(self, attempt: RunningAttempt) -> None:
         given = attempt.assignment
@@ -114,9 +132,9 @@ class GuestProcess:
             failure.exception = problem.__cause__
             raise failure from None
 
-    def adopt_flow(self, host: FlowHost) -> None:
-        host.step.guest = self._guest
-        host.execution.loop.is_guarded = self._guest.is_guarded
+    def adopt_flow(self, step: PythonStep, execution: Execution) -> None:
+        step.guest = self._guest
+        execution.loop.is_guarded = self._guest.is_guarded
 
     def cache_key_parts(self, node: Node) -> KeyParts:
         """Tie a result to this release, unless the key has a constant, which is the user's own version."""
@@ -128,7 +146,7 @@ class GuestProcess:
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
         await log_failure(attempt, outcome, self._guest.release)
 
-    async def run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:
+    async def _run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:
         load = partial(self.load_function, attempt, action)
         try:
             if action.role == "flow":

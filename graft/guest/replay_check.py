@@ -39,7 +39,7 @@ from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.guest.worker import Guest
+    from graft.guest.process import Guest
     from graft.worker.worker import Worker
 
 CONCURRENT_RUNS: Final = 8

@@ -2,35 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
-import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
-from graft.guest.invocation import AroundStep
 from graft.guest.logs import copy_records
-from graft.guest.process import GuestProcess
+from graft.guest.process import Guest, GuestProcess
 from graft.worker.python.current_step import running_step
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import Worker, open_worker
-from graft_dsl.python.steps import FlowFunction
-
-
-@frozen
-class Guest:
-    """A release of an app, and how its steps run in this process."""
-
-    app: str
-    release: str
-    flows: Mapping[str, FlowFunction]  # by name
-    directory: Path  # against which commands and relative paths resolve
-    loop: asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None = None  # None starts a background asyncio loop
-    around_step: Sequence[AroundStep] = ()  # the outermost first
-    max_steps: int = 64  # concurrent steps, apart from the functions of flows
-    is_guarded: bool = False  # refuse I/O in the functions of flows, with hooks that cannot be removed
 
 
 @asynccontextmanager

@@ -10,6 +10,7 @@ import trio
 
 from graft.storage.blobs import BlobDirectory
 from graft.worker.chunks import ChunkTimer
+from graft.worker.code_provider import CodeProvider
 from graft.worker.files.file_systems import FileSystems
 from graft.worker.files.output_locks import OutputLocks
 from graft.worker.hosts.run_directory import RunDirectory
@@ -21,7 +22,6 @@ from graft.worker.python.process_state import ProcessState
 from graft.worker.python.watchdogs import GilContention, LoopWatchdog
 from graft.worker.secrets import SecretResolver
 from graft.worker.settings import WorkerSettings
-from graft.worker.worker_process import WorkerProcess
 
 if TYPE_CHECKING:
     from trio.abc import AsyncResource
@@ -73,10 +73,10 @@ class WorkerResources:
     is_inline = False  # true in a simulation, whose attempts have neither threads nor an event loop
 
     def __init__(
-        self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery, process: WorkerProcess
+        self, settings: WorkerSettings, supervisor: SupervisorClient, background: trio.Nursery, code: CodeProvider
     ) -> None:
         self.settings = settings
-        self.process = process
+        self.code = code
         self.pid = os.getpid()
         self.thread_id, self.trio_token = threading.get_ident(), trio.lowlevel.current_trio_token()
         self.supervisor = supervisor

@@ -26,7 +26,7 @@ from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.lookup import run_cached
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped
 from graft.worker.heartbeat import ProgressNote
-from graft.worker.kinds.handlers import HANDLERS, PREPARATIONS, Handler
+from graft.worker.kinds.handlers import PREPARATIONS, Handler
 from graft.worker.logs.store import LogStore
 from graft.worker.logs.tracebacks import log_traceback
 from graft.worker.processes.open_files import file_slots, raise_file_limit
@@ -45,16 +45,20 @@ class Worker:
     If a mock handler is given (`mock_handler`), it replaces all handlers and the cache is bypassed.
     """
 
-    def __init__(self, nursery: trio.Nursery, tools: WorkerResources, mock_handler: Handler | None = None) -> None:
+    def __init__(
+        self, nursery: trio.Nursery, tools: WorkerResources, process: WorkerProcess, mock_handler: Handler | None = None
+    ) -> None:
         self._nursery = nursery
         self._context = copy_context()  # attempts must not inherit context variables from the caller of `start`
         self._context.run(current.set, None)
         self._queued = deque[RunningAttempt]()
         self._resources = tools
+        self._process = process
+        self._handlers = process.handlers()
         self._mock_handler = mock_handler
         self._attempts: dict[tuple[StepKey, int], RunningAttempt] = {}
         # An app has `max_steps`. A lower limit here would let its tasks starve the functions of its flows.
-        self._slots = AttemptSlots(file_slots() if tools.process.app_code is None else math.inf)
+        self._slots = AttemptSlots(file_slots() if process.app_code is None else math.inf)
         self._unprepared = set(PREPARATIONS)
         self._closing = False
 
@@ -120,7 +124,7 @@ class Worker:
         try:
             outcome = await self._run(attempt)
             if not self._closing:
-                await self._resources.process.report(attempt, outcome)
+                await self._process.report(attempt, outcome)
         finally:
             attempt.exception = None  # its frames may refer to the attempt
             del self._attempts[(attempt.assignment.key, attempt.assignment.token)]
@@ -136,7 +140,7 @@ class Worker:
         try:
             with attempt.scope:
                 await trio.lowlevel.checkpoint_if_cancelled()  # the step itself may have no checkpoint
-                await self._resources.process.admit(attempt)
+                await self._process.admit(attempt)
                 kind, is_real = type(assignment.node.action), self._mock_handler is None
                 if kind in self._unprepared and is_real:
                     await PREPARATIONS[kind](self._resources)
@@ -147,7 +151,10 @@ class Worker:
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.
                 may_reuse = assignment.node.cache is not None and is_real and not (is_pinned and is_edited())
-                outcome = await (run_cached(attempt, self._execute) if may_reuse else self._execute(attempt))
+                if may_reuse:
+                    outcome = await run_cached(attempt, self._execute, self._process.load_function)
+                else:
+                    outcome = await self._execute(attempt)
                 if outcome.cache_key and assignment.workspace.appears_in(outcome.value or b""):
                     attempt.log.note("the result is not cached: it contains a path that is private to this run")
                     outcome = replace(outcome, cache_key=())
@@ -190,7 +197,7 @@ class Worker:
             ):
                 await attempt.files.claim_outputs()
             try:
-                value = await (self._mock_handler or HANDLERS[type(action)])(attempt, action)
+                value = await (self._mock_handler or self._handlers[type(action)])(attempt, action)
             except (AttemptLost, StepSkipped, Skip):
                 raise
             except Exception:
@@ -232,7 +239,7 @@ class Worker:
 
 def _enter_code(attempt: RunningAttempt) -> bool:
     """Import the run's pinned modules from now on, and return whether it has any. Raises StepFailure."""
-    if attempt.resources.process.app_code is not None:
+    if attempt.resources.code.app_code is not None:
         return False
     from graft.usercode.pinned_code import use_code  # lazy: a run without Python steps does not need it
 
@@ -306,7 +313,7 @@ async def _open_worker(
         resources = WorkerResources(settings, guardians, background, process)
         try:
             async with trio.open_nursery() as nursery:
-                worker = Worker(nursery, resources, mock_handler)
+                worker = Worker(nursery, resources, process, mock_handler)
                 try:
                     yield worker
                 finally:

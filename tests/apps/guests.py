@@ -11,8 +11,9 @@ from queue import SimpleQueue
 import trio
 from attrs import define
 
+from graft.guest.process import Guest
 from graft.guest.targets import Targets
-from graft.guest.worker import Guest, open_guest_worker
+from graft.guest.worker import open_guest_worker
 from graft.plan.actions import PythonAction
 from graft.worker import WorkerSettings
 from tests.support.attempts import Bench, const

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 _RESOURCES: Final[Any] = SimpleNamespace(
     is_inline=True,
-    process=OwnedProcess(),
+    code=OwnedProcess(),
     settings=WorkerSettings(),
     logs=LogStore(None),
     secrets=SecretResolver(),

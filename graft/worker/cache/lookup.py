@@ -30,14 +30,20 @@ UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars o
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
 
 
-async def run_cached(attempt: RunningAttempt, run: Callable[[RunningAttempt], Awaitable[Outcome]]) -> Outcome:
+async def run_cached(
+    attempt: RunningAttempt,
+    run: Callable[[RunningAttempt], Awaitable[Outcome]],
+    load_function: Callable[[RunningAttempt, PythonAction], PythonFunction],
+) -> Outcome:
     """Return the cached result for the attempt's key, or run the attempt and have its result cached."""
     from graft.usercode.path_prediction import may_return_paths
     from graft.worker.cache.dependencies import NATIVE_UNSEEN
     from graft.worker.cache.keys import CacheKey, Uncacheable  # flows without a cache start faster
 
-    function = _function(attempt)
-    key = CacheKey(attempt, function, attempt.resources.process.cache_key_parts(attempt.assignment.node))
+    # The signature of a Python step's function tells which arguments are paths.
+    action = attempt.assignment.node.action
+    function = load_function(attempt, action) if isinstance(action, PythonAction) else None
+    key = CacheKey(attempt, function, attempt.resources.code.cache_key_parts(attempt.assignment.node))
     try:
         await key.read()
         dependencies = None if function is None else _dependencies(attempt, function)
@@ -113,7 +119,7 @@ def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tu
     from graft.usercode.signatures import result_type
     from graft.worker.python.result_checks import ambiguous_receivers, checked_uses, hidden_decimal_use
 
-    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    resolver = attempt.resources.code.resolver(attempt.assignment.base)
     uses = checked_uses(function, attempt.assignment.dataflow, resolver)
     declared = result_type(function)
     receivers = ambiguous_receivers(function, attempt.assignment.dataflow, resolver)
@@ -123,14 +129,6 @@ def _type_checks(attempt: RunningAttempt, function: PythonFunction | None) -> tu
     if receivers:
         return (("uses", digest),), lambda _: True
     return (("uses", digest),), lambda data: hidden_decimal_use(msgspec.json.decode(data), declared, uses) is not None
-
-
-def _function(attempt: RunningAttempt) -> PythonFunction | None:
-    """Import the target of a Python step: its signature tells which arguments are paths."""
-    action = attempt.assignment.node.action
-    if not isinstance(action, PythonAction):
-        return None
-    return attempt.resources.process.load_function(attempt, action)
 
 
 def _describe(error: OSError) -> str:

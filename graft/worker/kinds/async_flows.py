@@ -164,7 +164,7 @@ def _new_host(attempt: RunningAttempt, page: JournalPage, load: Loader) -> FlowH
     if function.flow is None:
         raise StepFailure("python.TypeError", f"`{function.target}` is not an `async def` with `@flow`")
     host = FlowHost(attempt, function, page)
-    attempt.resources.process.adopt_flow(host)
+    attempt.resources.code.adopt_flow(host.step, host.execution)
     return host
 
 

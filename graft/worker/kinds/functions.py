@@ -215,7 +215,7 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
         )
     check_uses(function, result, attempt.assignment.dataflow)
     value = result.data if isinstance(result, NodeResult) else result
-    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    resolver = attempt.resources.code.resolver(attempt.assignment.base)
     losses = handoff_losses(function, value, attempt.assignment.dataflow, resolver)
     data = await encode_typed(attempt, value, losses=losses)
     if not (isinstance(data, StoredValue) and data.is_exact):
@@ -235,7 +235,7 @@ async def bind_arguments(
     if arguments:
         arguments = await attempt.stage_inputs(arguments, _stored_path if is_exact else str)
     secret = secret_arguments(action) if attempt.assignment.secrets else ()
-    resolver = attempt.resources.process.resolver(attempt.assignment.base)
+    resolver = attempt.resources.code.resolver(attempt.assignment.base)
     constructed = constructed_arguments(function, attempt.assignment.dataflow, resolver)
     state = _shared_state(attempt, function)
     try:

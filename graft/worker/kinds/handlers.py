@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -39,13 +40,20 @@ def _new_client() -> HttpClient:
         raise StepFailure("http.connect", title, CLIENT_HELP) from error
 
 
-async def _load_functions(resources: WorkerResources) -> None:  # noqa: ASYNC124 - setup functions are async
+@cache
+def _python_handler() -> Handler:
     """Import the Python handler lazily, since many flows do not need it."""
-    import graft.worker.kinds.functions  # noqa: F401
+    from graft.worker.kinds.functions import run_python
+
+    return run_python
+
+
+async def _load_functions(resources: WorkerResources) -> None:  # noqa: ASYNC124 - setup functions are async
+    _python_handler()
 
 
 def _run_python(attempt: RunningAttempt, action: PythonAction) -> Awaitable[Any]:
-    return attempt.resources.process.run_python(attempt, action)
+    return _python_handler()(attempt, action)
 
 
 async def _run_http(attempt: RunningAttempt, action: HttpAction) -> Any:

@@ -77,14 +77,14 @@ def _compile(attempt: RunningAttempt, nodes: Any) -> Plan:
     compile_nodes: Callable[..., Plan] = import_module(COMPILER).compile_nodes
     assignment = attempt.assignment
     secrets = {name: {secret.source: secret.ref} for name, secret in assignment.secrets.items()}
-    process = attempt.resources.process
+    code = attempt.resources.code
 
     def signature(target: str, base: str) -> Signature:
-        return resolved_signature(process.resolver(Path(base)), target)
+        return resolved_signature(code.resolver(Path(base)), target)
 
     plan = compile_nodes(
         nodes, name=f"nodes added by {assignment.path}", secrets=secrets, base=assignment.base, python=signature
     )
-    if process.app_code is not None:
-        process.app_code.check_plan(plan)
+    if code.app_code is not None:
+        code.app_code.check_plan(plan)
     return plan

@@ -250,7 +250,7 @@ class FlowHost(Services):
             self._warned.add(warning)
             self.warn(warning)
         attempt = self._attempt
-        app = attempt.resources.process.app_code
+        app = attempt.resources.code.app_code
         template = template_of(self._flow, spec, self.execution.loop.secrets, attempt.assignment.base, app=app)
         self._check_no_secret(template)
         return template

@@ -36,8 +36,8 @@ from graft.usercode import NodeResult, PythonFunction
 from graft.usercode.losses import Loss, ambiguous_parts, find_losses, is_untyped, members_of, part_annotation
 from graft.usercode.signatures import resolved_signature, result_annotation, result_type
 from graft.usercode.structuring import IsInstance, is_reset_by_hook
+from graft.worker.code_provider import Resolver
 from graft.worker.failures import StepFailure
-from graft.worker.worker_process import Resolver
 
 _DIFFERING: Final = {
     "Decimal": {"==", "<", "sort", "+", "-", "//", "%", "&", "~", "fmt", "task"},

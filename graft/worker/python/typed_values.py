@@ -206,7 +206,7 @@ async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> 
 
 def _import(resources: WorkerResources, base: Path, name: str) -> Any:
     """Import a module from a decoding thread. Switching between flows' directories is left to the event loop."""
-    if resources.process.app_code is not None:
+    if resources.code.app_code is not None:
         return importlib.import_module(name)
     top = name.partition(".")[0]
     loaded = getattr(sys.modules.get(name), "__file__", None)

@@ -38,7 +38,7 @@ FLUSH_SECONDS: Final = 5.0  # for the pending traces at shutdown
 
 
 class RunLog(MemberObserver):
-    """An observer that logs the runs that this member was asked to start and, on the leader, those that fail or park."""
+    """An observer that logs the runs started through this member and, on the leader, those that fail or park."""
 
     def __init__(self, host: Host, cluster: str) -> None:
         self._host, self._cluster = host, cluster
