@@ -13,7 +13,7 @@ import shutil
 import tempfile
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakSet
 
 from attrs import evolve
@@ -21,7 +21,7 @@ from attrs import evolve
 from graft.app.current_namespace import current_namespace
 from graft.app.location import Location
 from graft.errors import UsageError
-from graft.guest.worker_thread import Loop, WorkerThread, current_loop
+from graft.guest.worker_thread import Declarations, Loop, WorkerThread, current_loop
 from graft.namespaces import validate_namespace
 from graft.sdk.apps import EnteredApp, entered_apps
 from graft.sdk.arguments import resolve_location
@@ -29,14 +29,11 @@ from graft.sdk.calls import post
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
 
-if TYPE_CHECKING:
-    from graft.guest.app import App
-
 
 class Presence:
     """The state of one app in this process."""
 
-    def __init__(self, app: App) -> None:
+    def __init__(self, app: Declarations) -> None:
         self.location_override: Location | None = None  # from the command line
         self._app = app
         self._lock = threading.Lock()

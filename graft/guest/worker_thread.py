@@ -11,23 +11,24 @@ import logging
 import os
 import tempfile
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import trio
 from attrs import evolve
 
-from graft.app.location import Location
+from graft.app.location import Location, LocationArguments
 from graft.errors import GraftError
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 
 if TYPE_CHECKING:
-    from graft.guest.app import App
     from graft.guest.attachment import Attachment, ReleaseOffer
+    from graft.guest.worker import Guest
+    from graft_dsl.python.steps import FlowFunction
 
 Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
 """The event loop for async tasks. None stands for a background asyncio loop."""
@@ -36,6 +37,19 @@ RESTART_SECONDS: Final = 5.0  # after the worker has failed
 EXIT_SECONDS: Final = 3.0  # how long an exiting process waits for a worker to report, in addition to its drain
 
 logger = logging.getLogger("graft.app")
+
+
+class Declarations(Protocol):
+    """The parts of `graft.App` that are needed to enter it."""
+
+    name: str
+    drain_seconds: float
+    location_arguments: LocationArguments
+
+    @property
+    def flows(self) -> Mapping[str, FlowFunction]: ...
+    def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest: ...
+    def offer(self) -> ReleaseOffer: ...
 
 
 def current_loop() -> Loop:
@@ -51,7 +65,7 @@ def current_loop() -> Loop:
 class WorkerThread:
     """A worker of an app, which starts at once. It is restarted if it fails after it has first attached."""
 
-    def __init__(self, app: App, location: Location, loop: Loop) -> None:
+    def __init__(self, app: Declarations, location: Location, loop: Loop) -> None:
         self.loop = loop
         self._app = app
         self._location = location
@@ -61,7 +75,7 @@ class WorkerThread:
         self._drain_seconds: float | None = None  # set once a stop is requested
         self._wake: Callable[[], object] | None = None  # makes the thread read `_drain_seconds`
         self._thread = threading.Thread(target=self._run, name=f"graft app {app.name}", daemon=True)
-        _running.add(self)
+        _running[self] = None
         self._thread.start()
 
     # The app's side
@@ -130,7 +144,7 @@ class WorkerThread:
         finally:
             if not self._started.done():
                 self._started.set_exception(GraftError(f"the app {self._app.name} was left before it had started"))
-            _running.discard(self)
+            _running.pop(self, None)
             self._stopped.set_result(None)
 
     async def _serve_until_stopped(self, offer: ReleaseOffer) -> None:
@@ -211,7 +225,7 @@ def _stop_at_exit() -> None:
         worker.stop_at_exit()
 
 
-_running: Final[set[WorkerThread]] = set()
+_running: Final[dict[WorkerThread, None]] = {}
 os.register_at_fork(after_in_child=_running.clear)
 # An `atexit` hook would be too late: by then thread pools refuse work, and tasks would fail instead of moving.
 threading._register_atexit(_stop_at_exit)  # type: ignore[attr-defined]

@@ -363,8 +363,8 @@ async def test_daemon_killed_during_startup_is_respawned(
     location = Location(str(tmp_path / ".graft"))
     children, spawn = list[subprocess.Popen[bytes]](), connection._spawn
 
-    def spawn_and_kill(data: Path, for_schedules: bool) -> subprocess.Popen[bytes] | None:
-        child = spawn(data, for_schedules)
+    def spawn_and_kill(data: Path, command: str) -> subprocess.Popen[bytes] | None:
+        child = spawn(data, command)
         assert child is not None
         children.append(child)
         if len(children) <= deaths:
