@@ -115,7 +115,7 @@ def test_play_needs_no_app(project, import_app):
     project.write("declared_shop.py", SHOP)
     app = import_app(project.directory)
     assert play(app.flows["order"], params={"n": 4}, real=True).result() == 8
-    assert play(app.flows["report"], mock={"double": {"out": 5}}).outputs == {"result": 5}
+    assert play(app.flows["report"], mock={"double": {"returns": 5}}).outputs == {"result": 5}
     assert not project.data.exists()
 
 
