@@ -27,7 +27,7 @@ from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 
 if TYPE_CHECKING:
     from graft.guest.attachment import Attachment, ReleaseOffer
-    from graft.guest.worker import Guest
+    from graft.guest.process import Guest
     from graft_dsl.python.steps import FlowFunction
 
 Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None

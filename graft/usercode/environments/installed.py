@@ -147,7 +147,7 @@ def read_lock(project: Path) -> dict[str, Any]:
     import tomli
 
     try:
-        lock = {"package": []} | tomli.loads((project / LOCK_FILE).read_text("utf-8"))
+        lock: dict[str, Any] = {"package": []} | tomli.loads((project / LOCK_FILE).read_text("utf-8"))
         if not all(isinstance(row["name"], str) and isinstance(row["source"], dict) for row in lock["package"]):
             raise ValueError("a package is malformed")
     except (OSError, ValueError, KeyError, TypeError) as error:
