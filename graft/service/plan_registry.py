@@ -10,8 +10,8 @@ from graft.engine.commands import DeployFlow, RegisterPlan, SetSchedules, StartR
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Applied
-from graft.engine.engine import NO_PLAN
 from graft.engine.graph import plan_graph
+from graft.engine.registries.deployments import NO_PLAN
 from graft.plan import Plan, encode
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import KEEP_ALL, RunRetention

@@ -6,8 +6,8 @@ import pytest
 
 from graft.engine import RunRemoved
 from graft.engine.commands import DropPlans, RegisterPlan, RemoveRuns, StartRun, SweepRun
-from graft.engine.engine import NO_PLAN
 from graft.engine.records import REMOVED, RUN_TABLES, id_key, run_key
+from graft.engine.registries.deployments import NO_PLAN
 from graft.engine.state import State
 from graft.plan import DeclaredPool, Plan, encode, plan_hash
 from tests.engine.test_properties import check_replay

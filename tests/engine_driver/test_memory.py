@@ -13,7 +13,7 @@ from graft.engine import state
 from graft.engine.commands import StartRun
 from graft.engine.driver.state import evaluation, view
 from graft.engine.driver.state.bounded_cache import LruCache
-from graft.engine.engine import NO_PLAN
+from graft.engine.registries.deployments import NO_PLAN
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import ValueAction

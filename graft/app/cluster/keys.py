@@ -31,7 +31,8 @@ async def cluster_keys(location: Location, client: Client, *, rotate: bool) -> K
             elif not member.address:
                 raise UsageError("its address is unknown", hint="try again when it has joined")
             else:
-                options = evolve(location, servers=(member.address,)).client_options() | {"patience_seconds": 0.0}
+                options = evolve(location, servers=(member.address,)).client_options()
+                options["patience_seconds"] = 0.0
                 async with Client(member.address, **options) as direct:
                     report[member.id] = await _call(direct, member, rotate)
         except GraftError as error:
