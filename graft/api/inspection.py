@@ -323,7 +323,7 @@ def take_page(lines: Iterable[LocatedLine], limit: int) -> tuple[tuple[LocatedLi
 REPLAYED: Final = "replayed"
 """The code has replayed the history of each async flow in the run."""
 NO_HISTORY: Final = "no_history"
-"""The run has no async flow to replay, and its other checks have passed."""
+"""The run has no unfinished async flow that has made a call, and its other checks have passed."""
 FINISHED: Final = "finished"
 """The run finished or was removed before its turn."""
 INCOMPATIBLE: Final = "incompatible"

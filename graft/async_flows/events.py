@@ -19,6 +19,7 @@ from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.values.conversions import Conversions
 from graft.async_flows.values.flow_values import restore_flow_result
 from graft.async_flows.values.received import Restored, watching
+from graft.async_flows.values.seen_classes import SeenClasses
 from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.statuses import NO_ANSWER
 from graft.usercode.typed_arguments import convert_result
@@ -102,8 +103,21 @@ class EventDecoder:
         elif entry.error is None or entry.status in ("cancelled", "skipped"):
             error = StepFailed(entry.status, entry.reason or entry.status, step=call.path)
         else:
-            error = step_exception(self._loop.services.load(entry.value), entry.error, self._decoder)
-        return CallOutcome(error=with_origin(error, self._position, entry.error))
+            error = self._exception(call, entry)
+        return CallOutcome(error=with_origin(error, self._position, entry.error, is_sub_flow=call.spec.is_sub_flow))
+
+    def _exception(self, call: AwaitedCall, entry: PageEntry) -> BaseException:
+        """Return the exception of a failed step. Its first delivery records the classes that a replay must find."""
+        loop = self._loop
+        stored = loop.services.load(entry.value)
+        if self._position <= loop.seen:
+            return step_exception(stored, entry.error, self._decoder, SeenClasses(self._decoder, entry.converted))
+        # If the step has failed before a retry too, `entry.converted` is about that exception, and is overwritten.
+        seen = SeenClasses(self._decoder, needs_classes=call.release not in ("", loop.services.release))
+        error = step_exception(stored, entry.error, self._decoder, seen)
+        if seen.has_classes:
+            self.conversions.add_json(call.ordinal, self._position, seen.record())
+        return error
 
     def _restore(self, spec: StepSpec, stored: Any) -> Any:
         """Convert a step's stored result to what awaiting it returns. Raises ValueError if it has another type."""

@@ -9,8 +9,9 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from graft.async_flows.values.exception_graphs import IS_REBUILT, OWN_PREFIX, rebuild_graph, store_graph
+from graft.async_flows.values.exception_graphs import IS_REBUILT, OWN_PREFIX, Locate, rebuild_graph, store_graph
 from graft.async_flows.values.exception_trees import NO_TREE, rebuild_tree, store_tree
+from graft.async_flows.values.seen_classes import SeenClasses
 from graft.errors import GraftError
 from graft.plan import ErrorRecord
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
@@ -73,10 +74,13 @@ class Origin(NamedTuple):
 
     position: int
     error: ErrorRecord | None
+    is_sub_flow: bool
 
 
-def with_origin(error: BaseException, position: int, record: ErrorRecord | None = None) -> BaseException:
-    vars(error)[_ORIGIN] = Origin(position, record)
+def with_origin(
+    error: BaseException, position: int, record: ErrorRecord | None = None, *, is_sub_flow: bool = False
+) -> BaseException:
+    vars(error)[_ORIGIN] = Origin(position, record, is_sub_flow)
     return error
 
 
@@ -124,7 +128,10 @@ def from_record(error: ErrorRecord) -> StepFailed:
 
 
 def store_exception(
-    error: BaseException, redact: Callable[[bytes], bytes] = bytes, warn: Callable[[str], None] = lambda _: None
+    error: BaseException,
+    redact: Callable[[bytes], bytes] = bytes,
+    warn: Callable[[str], None] = lambda _: None,
+    locate: Locate | None = None,
 ) -> bytes | None:
     """Return the stored form of an exception as JSON of at most `INLINE_BYTES`, or None if nothing of it fits.
 
@@ -137,19 +144,21 @@ def store_exception(
     if len(tree) > INLINE_BYTES * 3 // 4 or nests_deeper(tree, MAX_JSON_DEPTH // 2):
         tree = NO_TREE
     start = tree.removesuffix(b"}") + b',"graph":'
-    graph = store_graph(error, INLINE_BYTES - len(start) - 1, redact, warn)
+    graph = store_graph(error, INLINE_BYTES - len(start) - 1, redact, warn, locate)
     if graph is None:
         warn("the exception is too large to be recorded, so the flow receives `StepFailed`")
         return None
     return start + graph + b"}"
 
 
-def step_exception(stored: Any, record: ErrorRecord | None, decoder: Decoder) -> BaseException:
+def step_exception(
+    stored: Any, record: ErrorRecord | None, decoder: Decoder, seen: SeenClasses | None = None
+) -> BaseException:
     """Return what a failed step raises in its flow, given its value and its error. Raises CodecError."""
     assert record is not None
     error: BaseException | None = None
     if stored and "graph" in stored and decoder.history_version != 0:
-        error = rebuild_graph(stored["graph"], decoder)
+        error = rebuild_graph(stored["graph"], decoder, seen or SeenClasses(decoder))
         if isinstance(error, (StopIteration, StopAsyncIteration)) or _controls_execution(error):
             error = None
     elif stored:

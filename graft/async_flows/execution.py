@@ -56,7 +56,7 @@ class Execution:
         self.loop = StepLoop(self._seed, services, frozenset(flow.params), page)
         self._run = FlowRun(self.loop, flow.function)
         self._events = EventDecoder(self.loop)
-        self._check = ReplayCheck(self.loop, self._run)
+        self._check = ReplayCheck(self.loop, self._run, is_upgrade=page.is_upgrade)
 
         context.run(running.set, self.loop)
         interpreter.keep_alive(self)

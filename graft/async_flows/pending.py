@@ -6,6 +6,7 @@ A call is *unrecorded* until the journal lists it, and *recorded* from then unti
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Container
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -56,6 +57,9 @@ class BaseCall:
     nursery: str = ""
     after: tuple[int, ...] = ()
 
+    # The `Call.release` in the journal, once it is recorded.
+    release: str = ""
+
     # What the journal records about it. This is None until the call starts.
     record: Call | None = None
 
@@ -101,6 +105,13 @@ class StepCall(AwaitedCall):
 
     # The value of `NewCall.repeats`.
     repeats: int = 0
+
+    # The `StepLoop.history_version` of its flow.
+    history_version: int = 0
+
+    def identity(self, names: Container[str] | None = None) -> str:
+        """Return the `StepSpec.identity` for its history."""
+        return self.spec.identity(names, names_modules=self.history_version == 0)
 
 
 @define(eq=False, kw_only=True)

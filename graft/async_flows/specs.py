@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping
 from contextvars import Context
-from typing import Any, Final, NamedTuple
+from functools import partial
+from types import UnionType
+from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 
 from attrs import Factory, define
 
@@ -96,6 +98,10 @@ class StepSpec:
         return isinstance(self.target, Task) and bool(self.target.options().get("pickle"))
 
     @property
+    def is_sub_flow(self) -> bool:
+        return isinstance(self.target, (FlowFunction, FlowFile))
+
+    @property
     def is_signal(self) -> bool:
         return isinstance(self.target, BuiltIn) and self.target.verb is signal
 
@@ -122,16 +128,17 @@ class StepSpec:
             return not self.target.is_async
         return self.has_python_type
 
-    def identity(self, names: Container[str] | None = None) -> str:
+    def identity(self, names: Container[str] | None, *, names_modules: bool) -> str:
         """Return what has to be equal on replay, besides the stored arguments. `names` selects among the secret ones.
 
-        It is part of `Call.digest`, so this text must never change for a given step.
+        It is part of `Call.digest`, so this text must never change for a given step. Without `names_modules`, it does
+        not depend on where a class, such as that of a signal, is defined.
         """
         if self.captured:
-            return fingerprint(self.captured)
+            return fingerprint(self.captured, names_modules)
         if isinstance(self.target, BuiltIn):
             options = {key: value for key, value in self.options.items() if key not in _POLICIES}
-            return fingerprint((self.target.verb.__name__, self.target.payload, options))
+            return fingerprint((self.target.verb.__name__, self.target.payload, options), names_modules)
         # A flow file has no qualified name.
         name = getattr(self.target, "__qualname__", "")
         expressions = [item for item in sorted(self.expressions.items()) if names is None or item[0] in names]
@@ -182,17 +189,22 @@ class StepSpec:
         }
 
 
-def fingerprint(value: object) -> str:
+def fingerprint(value: object, names_modules: bool = True) -> str:
     """Return a string that identifies an option's value in any process. It is part of `Call.digest`."""
+    of_part = partial(fingerprint, names_modules=names_modules)
     if isinstance(value, Reference):
         return repr(value._tree)
     if isinstance(value, Mapping):
-        entries = sorted(f"{key!r}: {fingerprint(item)}" for key, item in value.items())
+        entries = sorted(f"{key!r}: {of_part(item)}" for key, item in value.items())
         return f"{{{', '.join(entries)}}}"
     if isinstance(value, (list, tuple)):
-        return f"[{', '.join(map(fingerprint, value))}]"
+        return f"[{', '.join(map(of_part, value))}]"
     if isinstance(value, (set, frozenset)):
-        return f"[{', '.join(sorted(map(fingerprint, value)))}]"
+        return f"[{', '.join(sorted(map(of_part, value)))}]"
+    if not names_modules and isinstance(value, type):
+        return value.__qualname__
+    if not names_modules and get_origin(value) in (Union, UnionType):
+        return of_part(set(get_args(value)))
     if hasattr(value, "__qualname__"):
         return f"{value.__module__}:{value.__qualname__}"
     return repr(value)

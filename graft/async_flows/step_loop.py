@@ -222,7 +222,8 @@ class StepLoop(FlowLoop):
         sleep_ms = 0
         if isinstance(call, StepCall):
             arguments = encode_arguments(call.arguments)
-            digest = call_digest(call.spec.identity(), arguments)
+            call.history_version = self.history_version
+            digest = call_digest(call.identity(), arguments)
             summary = _summarize(call.arguments, len(arguments)) or call.spec.summary()
         else:
             # Rounding first keeps the error of a float from adding a millisecond.

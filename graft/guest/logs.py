@@ -17,14 +17,15 @@ from typing import Any, Final
 
 import trio
 
-from graft.async_flows.exceptions import origin_of
+from graft.async_flows.exceptions import chain_of, origin_of
+from graft.async_flows.values.task_frames import append_task_frames
 from graft.engine.commands import RULES
-from graft.engine.retries import may_retry
+from graft.engine.retries import may_have_happened, may_park, may_retry
 from graft.plan import ErrorRecord
 from graft.plan.apps import REPLAY
 from graft.plan.calls import is_function
 from graft.statuses import LOST_MEMBER
-from graft.worker.assignment import Outcome
+from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import TIMED_OUT
 from graft.worker.logs.redaction import Redactor
@@ -71,7 +72,7 @@ def copy_records(guest: object) -> Iterator[None]:
 
 
 async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -> None:
-    """Log a failed attempt: as a warning if it will be retried, and otherwise as an error."""
+    """Log a failed attempt: as a warning if a retry or an async flow may handle it, and otherwise as an error."""
     assignment = attempt.assignment
     node = assignment.node
     error = outcome.error
@@ -89,6 +90,8 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
         message = "Attempt %(attempt)d of %(step)s in run %(run_id)s failed, and will be retried: %(title)s"
     else:
         message = "The step %(step)s failed in run %(run_id)s: %(title)s"
+        if _reaches_async_flow(assignment, outcome, error):
+            level = logging.WARNING
     fields = {
         "run_id": assignment.run_id,
         "flow": assignment.flow,
@@ -112,6 +115,14 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
         await trio.to_thread.run_sync(log, abandon_on_cancel=True)
 
 
+def _reaches_async_flow(assignment: Assignment, outcome: Outcome, error: ErrorRecord) -> bool:
+    """Return whether a step's last failure is raised in an async flow, as opposed to waiting for an operator."""
+    node = assignment.node
+    is_uncertain = node.effect == "once" and may_have_happened(outcome.status, error, RULES)
+    is_parked = not outcome.is_permanent and may_park(node.retry, error)
+    return assignment.is_awaited and not (is_uncertain or is_parked)
+
+
 def _report_to_sentry(message: str, info: ExceptionInfo | None) -> None:
     """Report an error if the app uses Sentry without its logging integration, as version 3 does by default."""
     sentry = sys.modules.get("sentry_sdk")
@@ -124,13 +135,13 @@ def _report_to_sentry(message: str, info: ExceptionInfo | None) -> None:
 
 
 def _was_logged(error: BaseException | None) -> bool:
-    """Return whether a flow has only passed on failures of attempts, which their workers have logged."""
+    """Return whether a flow has only passed on failures of sub-flows, which have been logged as errors."""
     if error is None:
         return False
     origin = origin_of(error)
     if origin is None and isinstance(error, BaseExceptionGroup):
         return all(map(_was_logged, error.exceptions))
-    return origin is not None and origin.error is not None and _is_from_worker(origin.error)
+    return origin is not None and origin.is_sub_flow and origin.error is not None and _is_from_worker(origin.error)
 
 
 def _is_from_worker(error: ErrorRecord) -> bool:
@@ -148,6 +159,8 @@ def _exception_info(error: BaseException | None, redactor: Redactor | None) -> E
     """
     if error is None:
         return None
+    for raised in chain_of(error):
+        append_task_frames(raised)
     frames = user_traceback(error) or error.__traceback__
     if not redactor:
         return type(error), error, frames

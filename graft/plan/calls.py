@@ -286,7 +286,7 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     published: dict[str, msgspec.Raw] = {}
     # Its replies to requests.
     replies: tuple[Reply, ...] = ()
-    # The stored values that messages were converted to, by the ordinal of their wait.
+    # The stored values that messages were converted to, and the classes of exceptions, by the ordinal of their call.
     conversions: dict[Number, msgspec.Raw] = {}
     # The answers of `graft.patched` that the journal does not have yet.
     patches: tuple[Patch, ...] = ()
@@ -345,7 +345,7 @@ class PageEntry(msgspec.Struct, array_like=True):
     request_id: str = ""
     # Set if a signal ended the call.
     signal: ReceivedSignal | None = None
-    # The stored value that the call's message was converted to, if that is recorded.
+    # The stored value that the call's message was converted to, or the classes of its exception, if that is recorded.
     converted: Any = None
     # Set only in a requested page. See `JournalPage.offers_details`.
     details: CallDetails | None = None

@@ -25,6 +25,7 @@ from typing import Any
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.registry import registered_nodes
 from graft.usercode.source_tracking import is_project_code, loaded_sources, track_directory, track_loaded_modules
+from graft.values.classes import unload_module
 
 DISTRIBUTION = "graft-flow"
 
@@ -282,7 +283,7 @@ def _evict_conflicting(top: str, directory: str) -> None:
         others = tuple(f"{other}/{top}/" for other in _dependencies.guarded if other != directory)
         conflicts = any(str(getattr(module, "__file__", "")).startswith(others) for module in modules.values())
     for name in modules if conflicts else ():
-        del sys.modules[name]
+        unload_module(name)
 
 
 def _no_such_name(target: str, module: str, name: str, owner: Any) -> TargetProblem:

@@ -17,6 +17,7 @@ from typing import Final
 from graft.usercode.by_value.run_copies import forget_copies, free_dropped_code
 from graft.usercode.functions import resolve
 from graft.usercode.source_tracking import loaded_sources, modules_in
+from graft.values.classes import unload_module
 
 MIN_COLLECTION_SECONDS: Final = 1.0  # between collections of unloaded modules
 COLLECTION_IDLE_FACTOR: Final = 50  # ratio of that interval to the duration of a collection
@@ -39,7 +40,7 @@ def unload_modules(directory: str, files: Container[str] = ()) -> None:
     loaded_sources.get(directory, {}).clear()
     others = (name for name, file in modules_in("").items() if file in files)
     for name in {*modules_in(directory), *(others if files else ())}:
-        del sys.modules[name]
+        unload_module(name)
     resolve.cache_clear()
     forget_copies()
 
@@ -58,7 +59,7 @@ def unload_directory(directory: str) -> None:
         return f"{entry}/".startswith(f"{directory}/")
 
     for name in modules_in(directory):
-        del sys.modules[name]
+        unload_module(name)
     sys.path[:] = [entry for entry in sys.path if not is_inside(entry)]
     for table in (sys.path_importer_cache, loaded_sources, linecache.cache):
         for entry in filter(is_inside, list(table)):

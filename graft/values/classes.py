@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from types import MemberDescriptorType
@@ -18,6 +19,11 @@ sent_with: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
 
 rebuilt_classes: Final[WeakSet[type]] = WeakSet()
 """The classes that Graft has made, under the names of others (`graft.values.class_descriptions`)."""
+
+unloaded_classes: Final[WeakSet[type]] = WeakSet()
+"""The classes of the modules that Graft has unloaded. They are from other code than the current one."""
+
+ALIAS_HINT: Final = "if the class has moved or been renamed, keep it importable under its old name"
 
 _prefers_imported_modules = False
 
@@ -56,26 +62,47 @@ def load_module(name: str, importer: Importer) -> Any:
     return main if is_main else importer(name)
 
 
-def find_class(reference: str, importer: Importer) -> type:
+def unload_module(name: str) -> None:
+    """Remove a module from `sys.modules`, and add its classes to `unloaded_classes`."""
+    holders: list[Any] = [sys.modules.pop(name)]
+    for holder in holders:  # The list grows by the classes, which may contain others.
+        for member in list(getattr(holder, "__dict__", {}).values()):
+            if issubclass(type(member), type) and member.__module__ == name and member not in holders:
+                holders.append(member)
+                with suppress(TypeError):  # Its metaclass has made it unhashable.
+                    unloaded_classes.add(member)
+
+
+def has_finder(module: str) -> bool:
+    """Return whether the package of a module could be imported if it were not loaded already."""
+    package = module.partition(".")[0]
+    if package == "__main__" or package in sys.stdlib_module_names:
+        return True
+    return any(finder.find_spec(package, None) for finder in sys.meta_path if hasattr(finder, "find_spec"))
+
+
+def find_class(reference: str, importer: Importer, *, accepts_unloaded: bool = True) -> type:
     """Return the class that a reference names. Raises ImportError or LookupError."""
     module, _, name = reference.partition(":")
     try:
         target = load_module(module, importer)
     except (ImportError, LookupError):
-        if cls := loaded_class(reference):
+        if cls := loaded_class(reference, accepts_unloaded=accepts_unloaded):
             return cls
         raise
     for part in name.split("."):
         target = getattr(target, part, None)
-    if cls := target if isinstance(target, type) else loaded_class(reference):
+    if cls := target if isinstance(target, type) else loaded_class(reference, accepts_unloaded=accepts_unloaded):
         return cls
     raise LookupError(f"the class `{name}` is not defined at the top level of the module `{module}`")
 
 
-def loaded_class(reference: str) -> type | None:
+def loaded_class(reference: str, *, accepts_unloaded: bool = True) -> type | None:
     """Find the latest definition of a class that is local to a function, or was sent by value."""
     name = reference.partition(":")[2]
     matches = [cls for cls in subclasses(object) if cls.__qualname__ == name and qualified_name(cls) == reference]
+    if not accepts_unloaded:
+        matches = [cls for cls in matches if cls not in unloaded_classes]
     return next((cls for cls in reversed(matches) if cls not in rebuilt_classes), None)
 
 

@@ -12,7 +12,7 @@ from typing import Any, BinaryIO
 from graft.errors import GraftError
 from graft.plan.tags import Body, describe, is_hint, json_form, tag_body, view
 from graft.values.class_descriptions import field_names, parse_description
-from graft.values.classes import Importer, find_class, load_module, qualified_name
+from graft.values.classes import ALIAS_HINT, Importer, find_class, has_finder, load_module, qualified_name
 from graft.values.payloads import PayloadStore
 from graft.values.registry import CodecError, codecs_of, registered
 from graft.values.run_time_classes import RunTimeClasses
@@ -36,6 +36,8 @@ class Decoder:
         self._classes: dict[str, type] = {}
         self._preferred: dict[str, type] = {}
         self._store_error: Exception | None = None
+        self._missing: tuple[str, Exception | None] = ("", None)  # the last class that was not found, and the error
+        self.can_import: Callable[[str], bool] = has_finder  # whether a new process would find a module
         self.history_version: int | None = None  # of the async flow whose function gets the values, if one does
         self.codecs: dict[str, Callable[[Body], Any]] = {}  # for further tags, such as those inside an exception
         self.run_time_classes = RunTimeClasses()
@@ -69,12 +71,14 @@ class Decoder:
             return self.decode(json_form(stored))
         try:
             value = view(stored) if body["codec"] == "float" else self._restore(body)
-        except ModuleNotFoundError as error:
-            hint = f"install `{str(error.name).partition('.')[0]}` in the environment of {sys.executable}"
-            raise CodecError(f"cannot restore {describe(body)}: {error}", hint=hint) from None
         except Exception as error:
             if isinstance(error, GraftError) or error is self._store_error:
                 raise
+            reference, reason = self._missing
+            if error is reason:
+                raise missing_class(reference, error) from None
+            if isinstance(error, ModuleNotFoundError):
+                raise CodecError(f"cannot restore {describe(body)}: {error}", hint=_install_hint(error)) from None
             raise CodecError(f"cannot restore {_describe(body)}: {error}") from error
         if self.on_restored is not None:
             self.on_restored(value, stored)
@@ -139,7 +143,12 @@ class Decoder:
         if target and reference not in self._classes:
             self._classes = {qualified_name(cls): cls for cls in self.task_classes(target)} | self._classes
         if reference not in self._classes:
-            self._classes[reference] = find_class(reference, self._importer)
+            try:
+                # A flow would not recognize the class of an earlier version, which a new process would lack anyway.
+                self._classes[reference] = find_class(reference, self._importer, accepts_unloaded=not self.is_replayed)
+            except (ImportError, LookupError) as error:
+                self._missing = (reference, error)
+                raise
         return self._classes[reference]
 
     def open(self, body: Body) -> BinaryIO:
@@ -153,6 +162,20 @@ class Decoder:
         except Exception as error:
             self._store_error = error
             raise
+
+
+def missing_class(reference: str, reason: Exception | None = None) -> CodecError:
+    """Return the error for a stored value or exception whose class cannot be found."""
+    module, _, name = reference.partition("@")[0].partition(":")
+    message = f"cannot restore a stored `{module}.{name}`: {reason or 'its class cannot be imported'}"
+    hint = f"{ALIAS_HINT}, with an import or an assignment of `{name.partition('.')[0]}` in the module `{module}`"
+    if isinstance(reason, ModuleNotFoundError) and reason.name and reason.name.partition(".")[0] not in sys.modules:
+        hint += f"; if it is from a library, {_install_hint(reason)}"
+    return CodecError(message, hint=hint)
+
+
+def _install_hint(error: ModuleNotFoundError) -> str:
+    return f"install `{str(error.name).partition('.')[0]}` in the environment of {sys.executable}"
 
 
 def _describe(body: Body) -> str:

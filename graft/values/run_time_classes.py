@@ -5,6 +5,9 @@ the same description, the value gets that one. Otherwise it gets a rebuilt class
 
 A library may make its classes on first use, and thus only after a replay has rebuilt one. `is_outdated` detects that,
 and the flow is then replayed once more. What it sees therefore does not depend on what the process had done before.
+
+If a module no longer has the variable or the function that such a class came from, its definition has moved. A class of
+another module then matches too, provided that the rest of its description is equal.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from graft.values.class_descriptions import (
     rebuild_class,
     resolve_type,
 )
-from graft.values.classes import qualified_name, rebuilt_classes
+from graft.values.classes import qualified_name, rebuilt_classes, unloaded_classes
 
 MAX_TWINS: Final = 500  # the classes with one description from which an exception's class is derived
 MAX_REPLAYS: Final = 8  # that one description causes in a process; a task may make its classes anew at each call
@@ -39,6 +42,7 @@ class RunTimeClasses:
     def __init__(self) -> None:
         self._chosen: dict[str, type] = {}  # by description
         self._parents: dict[str, type] = {}  # the first base of each class that was searched for
+        self._moved: set[str] = set()  # the descriptions whose module no longer defines them
 
     def prefer(self, cls: type) -> None:
         """Choose a class that the flow has used itself."""
@@ -55,11 +59,14 @@ class RunTimeClasses:
 
     def _choose(self, text: str, find_class: FindClass, load_module: Callable[[str], Any]) -> type:
         description = parse_description(text)
+        module = None
         with suppress(ImportError, LookupError):
             module = load_module(description.name.partition(":")[0])
-            cls = getattr(module, description.variable, None)
-            if isinstance(cls, type) and qualified_name(cls) == description.name:
-                return cls
+        cls = getattr(module, description.variable, None)
+        if isinstance(cls, type) and qualified_name(cls) == description.name:
+            return cls
+        if _has_moved(description, module):
+            self._moved.add(text)
         self._parents[text] = resolve_type(description.bases[0], find_class) if description.bases else typing.Generic
         twins = self._twins(text)
         chosen = self._chosen.get(text)
@@ -77,7 +84,7 @@ class RunTimeClasses:
         parent = self._parents[text]
         parent_text = description_of(parent)
         parents = self._twins(parent_text) if parent_text in self._parents else [parent]
-        return _loaded_classes(text, parents)[-MAX_TWINS:]
+        return _loaded_classes(text, parents, has_moved=text in self._moved)[-MAX_TWINS:]
 
     def is_outdated(self) -> bool:
         """Return whether a class has been made since, which `find` would have chosen."""
@@ -99,17 +106,37 @@ def _late_classes(text: str) -> list[type]:
     return []
 
 
-def _loaded_classes(text: str, parents: list[type]) -> list[type]:
+def _has_moved(description: ClassDescription, module: Any) -> bool:
+    """Return whether the definition of a class is no longer in its module, which is None if it is missing."""
+    module_name, _, qualname = description.name.partition(":")
+    if description.variable:
+        holder = description.variable
+    elif "<locals>" in qualname:
+        holder = qualname.partition(".")[0]
+    else:
+        return module is None
+    return getattr(getattr(module, holder, None), "__module__", None) != module_name
+
+
+def _loaded_classes(text: str, parents: list[type], *, has_moved: bool) -> list[type]:
     """Return the subclasses of `parents` that have a description, oldest first. Their methods may differ."""
-    expected = _without_code(text)
+    expected = _without_code(text, has_moved)
     qualname = expected.name.partition(":")[2]
     siblings: list[type] = []
     for parent in parents:
         siblings += type.__subclasses__(parent)
     namesakes = [cls for cls in siblings if cls.__qualname__ == qualname and cls not in rebuilt_classes]
-    return [cls for cls in dict.fromkeys(namesakes) if (own := description_of(cls)) and _without_code(own) == expected]
+    if has_moved:
+        namesakes = [cls for cls in namesakes if cls not in unloaded_classes]
+    described = (cls for cls in dict.fromkeys(namesakes) if description_of(cls))
+    return [cls for cls in described if _without_code(description_of(cls), has_moved) == expected]
 
 
 @lru_cache(maxsize=1024)
-def _without_code(text: str) -> ClassDescription:
-    return msgspec.structs.replace(parse_description(text), lost=[], variable="")
+def _without_code(text: str, ignores_module: bool) -> ClassDescription:
+    description = msgspec.structs.replace(parse_description(text), lost=[], variable="")
+    if ignores_module:
+        description.name = ":" + description.name.partition(":")[2]
+        # Its bases may have moved with it, and the search has started from the first of them.
+        description.bases = []
+    return description

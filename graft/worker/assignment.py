@@ -90,6 +90,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     emit: Callable[[Sequence[bytes]], None] | None = None  # receives JSON chunks, on the Trio thread
     app: AppRelease | None = None  # set if a worker of this release runs it; `base` is then relative
     flow: str = ""  # in an app: the name of the run's flow
+    is_awaited: bool = False  # an async flow gets its result or its exception
     forward_log: Callable[[bytes], None] | None = None  # receives its log's lines instead of a file, on any thread
 
     @property

@@ -38,6 +38,7 @@ from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
 from graft.worker.heartbeat import MAX_TEXT, HeartbeatMonitor, ProgressNote
 from graft.worker.logs.store import StepLog
+from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
 from graft.worker.secrets import PREFIX
@@ -349,8 +350,12 @@ class RunningAttempt:
         if failure.exception is None or getattr(self.assignment.node.action, "role", "task") == "task":
             return None
         from graft.async_flows.exceptions import store_exception
+        from graft.async_flows.values.task_frames import Location, locations_of
 
-        return store_exception(failure.group or failure.exception, self.redact_result, self.warn)
+        def locate(error: BaseException) -> list[Location]:
+            return [] if self.assignment.app is None else locations_of(user_traceback(error))
+
+        return store_exception(failure.group or failure.exception, self.redact_result, self.warn, locate)
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
         """Add the attempt's artifacts, and its warning or a note on ignored files, to `outcome`."""

@@ -10,6 +10,7 @@ from queue import SimpleQueue
 
 import trio
 from attrs import define
+from msgspec.structs import replace
 
 from graft.guest.process import Guest
 from graft.guest.targets import Targets
@@ -26,10 +27,10 @@ LONG_GRACE_MS = 4000 * int(DEFAULT_TIMEOUT_SECONDS)
 class GuestBench(Bench):
     """A bench whose steps are functions of the test's own module."""
 
-    def begin(self, function, arguments=None, *, event_loop="auto", **node):
+    def begin(self, function, arguments=None, *, event_loop="auto", is_awaited=False, **node):
         target = function if isinstance(function, str) else Targets({}).target_of(function)
         action = PythonAction(target, const(arguments or {}), event_loop=event_loop, role="call")
-        return self.start(self.assign(action, **node))
+        return self.start(replace(self.assign(action, **node), is_awaited=is_awaited))
 
     async def step(self, function, arguments=None, **node):
         return await self.begin(function, arguments, **node).wait()

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 import threading
+import traceback
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -107,6 +108,22 @@ def test_a_failure_is_logged_once(caplog):
     async def inner():
         raise KeyError("inner")
 
+    @flow
+    def traced():
+        charge()
+
+    @flow
+    async def charging():
+        await charge()
+
+    @task
+    def reserve():
+        pass
+
+    @task
+    def refund():
+        raise RuntimeError("no refund")
+
     @app.flow
     async def order(way: str):
         if way == "task":
@@ -115,6 +132,13 @@ def test_a_failure_is_logged_once(caplog):
             await hang()
         elif way == "sub-flow":
             await inner()
+        elif way == "def sub-flow":
+            await traced()
+        elif way == "sub-flow of a task":
+            await charging()
+        elif way == "undo":
+            await reserve().undo(refund)
+            raise OSError("own")
         elif way == "signal":
             await graft.signal("never", timeout="1ms")
         elif way == "executor":
@@ -128,17 +152,26 @@ def test_a_failure_is_logged_once(caplog):
 
     def logged(way):
         caplog.clear()
-        with pytest.raises(RunFailed):
+        with pytest.raises(graft.RunBlocked if way == "undo" else RunFailed):
             graft.run(order, {"way": way})
         records = [record for record in caplog.records if record.name == "graft.app"]
         return [(record.levelno, record.args["title"]) for record in records]
 
-    declined = [(logging.WARNING, "ValueError: declined"), (logging.ERROR, "ValueError: declined")]
+    declined = [(logging.WARNING, "ValueError: declined")] * 2
+    error = (logging.ERROR, "ValueError: declined")
     with app.testing():
-        assert logged("task") == declined
+        assert logged("task") == [*declined, error]
+        frames = traceback.extract_tb(caplog.records[-1].exc_info[2])
+        assert [(frame.name, frame.line) for frame in frames] == [
+            ("order", "await charge()"),
+            ("charge", 'raise ValueError("declined")'),
+        ]
+        assert logged("def sub-flow") == [declined[0], error]
+        assert logged("sub-flow of a task") == [*declined, error]
+        assert logged("undo") == [(logging.ERROR, "OSError: own"), (logging.ERROR, "RuntimeError: no refund")]
         assert logged("own") == [*declined, (logging.ERROR, "OSError: own")]
         assert caplog.records[-1].exc_info[0] is OSError
-        assert logged("timeout") == [(logging.ERROR, "timed out after 0.001 s")]
+        assert logged("timeout") == [(level, "timed out after 0.001 s") for level in (logging.WARNING, logging.ERROR)]
         assert logged("sub-flow") == [(logging.ERROR, "KeyError: no key 'inner'")]
         assert [level for level, _ in logged("signal")] == [logging.ERROR]
         for way, problem in [("executor", "`isolated` cannot have `executor`"), ("network", "cannot use the network")]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import sys
@@ -30,6 +31,10 @@ async def logs_on_loop():
 
 def declines():
     raise ValueError("declined")
+
+
+async def hangs():
+    await asyncio.Event().wait()
 
 
 def leaks():
@@ -81,6 +86,15 @@ async def test_only_a_final_failure_is_an_error(tmp_path, caplog):
     assert records[1].getMessage() == "The step step failed in run r1: ValueError: declined"
     assert [frame.name for frame in traceback.extract_tb(records[1].exc_info[2])] == ["declines"]
     assert "release r1 cannot continue" in records[4].getMessage()
+
+
+async def test_a_failure_that_goes_to_an_async_flow_is_a_warning_unless_the_step_parks(tmp_path, caplog):
+    async with open_guest(tmp_path) as bench:
+        for options in ({}, {"retry": Retry(1, then="pause")}):
+            await bench.step(declines, is_awaited=True, **options)
+        await bench.step(hangs, is_awaited=True, effect="once", timeout_ms=1)
+        await bench.step(f"{__name__}:removed", is_awaited=True)
+    assert [record.levelname for record in failures(caplog)] == ["WARNING", "ERROR", "ERROR", "ERROR"]
 
 
 async def test_secrets_stay_out_of_a_logged_failure(tmp_path, caplog, monkeypatch):

@@ -4,6 +4,8 @@ A fact is a path with the value there, or with the shape of the container there.
 that of a plain dict is its keys, because those are data: a cart with another item is another cart. The shape of a
 record (a dataclass, an attrs class, a struct, a named tuple or a model) is only its class. So a call has gained
 arguments or fields, and has changed in no other way, exactly if it still has all its recorded facts.
+
+A class counts under its current name, so one that has moved is the same as long as its old name is an alias.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from graft.async_flows.replay.divergence import describe_arguments
-from graft.plan.tags import CONTENT, Body, tag_body
+from graft.plan.tags import CONTENT, TAG, Body, tag_body
 
 _RECORD_CODECS: Final = ("record", "namedtuple", "pydantic.model")
 _RECORD_MARKS: Final = tuple(b'"codec":"%b"' % codec.encode() for codec in _RECORD_CODECS)
@@ -47,8 +49,31 @@ class _Part(NamedTuple):
 class ArgumentReader:
     """A reader of tables of stored arguments, which must not refer to spilled values."""
 
-    def __init__(self, is_root_model: IsRootModel) -> None:
+    def __init__(self, is_root_model: IsRootModel, current_name: Callable[[str], str]) -> None:
         self._is_root_model = is_root_model
+        self._current_name = current_name
+
+    def with_current_names(self, stored: Any) -> Any:
+        """Return a stored value in which each class has the name that its reference leads to now."""
+        if type(stored) is list:
+            return list(map(self.with_current_names, stored))
+        if type(stored) is not dict:
+            return stored
+        renamed = {key: self.with_current_names(item) for key, item in stored.items()}
+        if tag_body(renamed) is not None:
+            body = renamed[TAG]
+            for key in ("type", "arguments"):
+                if key in body and "class" not in body:
+                    body[key] = self._current_names(body[key])
+        return renamed
+
+    def _current_names(self, expression: Any) -> Any:
+        """Rename the references in a type expression."""
+        if type(expression) is list and expression[:1] != ["literal"]:
+            return list(map(self._current_names, expression))
+        if type(expression) is str and ":" in expression and "@" not in expression:
+            return self._current_name(expression)
+        return expression
 
     def facts(self, arguments: Mapping[str, Any]) -> frozenset[Fact]:
         """Return the facts of a call."""
@@ -75,7 +100,7 @@ class ArgumentReader:
 
     def _all_parts(self, arguments: Mapping[str, Any]) -> Iterator[_Part]:
         for name, value in arguments.items():
-            yield from self._parts(name, value)
+            yield from self._parts(name, self.with_current_names(value))
 
     def _parts(self, path: str, value: Any) -> Iterator[_Part]:
         """Yield a value and, if it contains a record, the values within it."""

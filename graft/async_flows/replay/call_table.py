@@ -50,6 +50,7 @@ class CallTable:
         self.unrecorded.remove(call)
         call.ordinal = ordinal
         call.path = path
+        call.release = recorded.release
         self.recorded[ordinal] = call
         self.templates.add(recorded.template)
         if call.cancelled_at:

@@ -21,8 +21,9 @@ from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.divergence import Diverged
+from graft.async_flows.replay.edited_calls import RecordedCall, argument_reader
 from graft.async_flows.replay.releases import OtherReleases
-from graft.async_flows.step_loop import StepLoop
+from graft.async_flows.step_loop import StepLoop, encode_arguments
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry
 from graft.statuses import CANCELLED_BY_FLOW
@@ -31,13 +32,16 @@ from graft.statuses import CANCELLED_BY_FLOW
 class ReplayCheck:
     """The checks for one execution. Each method raises Diverged, and can then be repeated."""
 
-    def __init__(self, loop: StepLoop, run: FlowRun) -> None:
+    def __init__(self, loop: StepLoop, run: FlowRun, *, is_upgrade: bool) -> None:
         self._loop = loop
         self._calls = loop.calls
         self._run = run
         self.other_releases = OtherReleases(loop)
         # The values of `Call.python` so far. A change of version may explain a divergence.
         self._pythons: set[int] = set()
+        # True in the check of an upgrade, and once the journal has had a call of another release of the app.
+        self._is_edited = is_upgrade
+        self._reader = argument_reader(loop.services)
 
     # What the journal has, the function must have done.
 
@@ -49,7 +53,10 @@ class ReplayCheck:
         change = self._loop.converted_names.find_change(recorded.names)
         if change is not None:
             raise divergence.renamed(*change)
+        self._is_edited |= recorded.release != self._loop.services.release
         call = self._calls.unrecorded.find(recorded)
+        if call is None and entry.details is not None and recorded.template:
+            call = self._find_with_moved_classes(entry)
         if call is not None:
             self._calls.pair(call, recorded, entry.ordinal, entry.path)
         elif entry.details is not None and self.other_releases.has_made(recorded):
@@ -57,6 +64,25 @@ class ReplayCheck:
         else:
             raise self._unmatched(recorded, entry.details)
         self.other_releases.note_entry(entry.ordinal, call)
+
+    def _find_with_moved_classes(self, entry: PageEntry) -> StepCall | None:
+        """Return a new call that differs from a recorded one only in having other names for the same classes."""
+        recorded = RecordedCall(entry, self._loop.services, self._reader)
+        # These are deferred, and then paired without taking quadratic time if a map has also been edited.
+        if self.other_releases.has_made(recorded.call):
+            return None
+        stored = recorded.arguments()
+        arguments = self._reader.with_current_names(stored)
+        if arguments == stored:
+            return None
+        expected = encode_arguments(arguments)
+        for call in self._calls.unrecorded:
+            if not (isinstance(call, StepCall) and call.spec.name == recorded.call.name):
+                continue
+            is_equal = encode_arguments(self._reader.with_current_names(call.arguments)) == expected
+            if is_equal and recorded.has_identity_of(call):
+                return call
+        return None
 
     def match_deferred_calls(self) -> None:
         """Pair the calls of other releases that `match_call` has left. No `call` entry must follow them directly."""
@@ -102,7 +128,7 @@ class ReplayCheck:
     # Messages
 
     def _diverged(self, recorded: str, replayed: str, difference: str = "") -> Diverged:
-        return divergence.diverged(recorded, replayed, difference, self._pythons)
+        return divergence.diverged(recorded, replayed, difference, self._pythons, is_edited=self._is_edited)
 
     def _describe(self, ordinal: int) -> str:
         call = self._calls.recorded.get(ordinal)

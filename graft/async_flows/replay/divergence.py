@@ -11,6 +11,7 @@ import msgspec
 
 from graft.errors import GraftError
 from graft.plan.tags import displayed, tag_body, view
+from graft.values.classes import ALIAS_HINT
 
 PYTHON_VERSION: Final = 100 * sys.version_info.major + sys.version_info.minor
 """This interpreter, as in `Call.python`."""
@@ -21,6 +22,10 @@ _ABSENT: Final = object()
 _RULE: Final = (
     "an async flow must make the same calls on every replay: move clocks, randomness, files and variables of the "
     "environment into tasks, and sort sets; if you have edited the flow, put the change under `graft.patched`"
+)
+_EDIT_RULE: Final = (
+    "an edit must keep the calls that a run has made, so put the change under `graft.patched`; if the flow is "
+    "unchanged there, move clocks, randomness, files and variables of the environment into tasks, and sort sets"
 )
 
 
@@ -34,18 +39,19 @@ class Diverged(GraftError):
     needs_details = False
 
 
-def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: set[int]) -> Diverged:
+def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: set[int], *, is_edited: bool) -> Diverged:
     """Return the error for a function that did `recorded` earlier, and does `replayed` now."""
     message = f"the flow does not match its history: earlier, {recorded}; now, {replayed}"
     if difference:
         message += f"; {difference}"
+    rule = _EDIT_RULE if is_edited else _RULE
     others = sorted(recorded_pythons - {0, PYTHON_VERSION})
     if not others:
-        return Diverged(message, hint=_RULE)
+        return Diverged(message, hint=rule)
     earlier = " and ".join(map(_version_text, others))
     message += f"; it was recorded on Python {earlier}, and this is Python {_version_text(PYTHON_VERSION)}"
     hint = f"asyncio and arithmetic change between versions, so try to finish the run on Python {earlier}. Otherwise, "
-    return Diverged(message, hint=hint + _RULE)
+    return Diverged(message, hint=hint + rule)
 
 
 def renamed(key: str, recorded: str, replayed: str) -> Diverged:
@@ -134,7 +140,10 @@ def _describe(difference: _Difference) -> str:
         start = max(0, first - EXCERPT_CONTEXT)
         return f"`{path}` was {_excerpt(earlier, start)}, and is now {_excerpt(now, start)}"
     if _type_of(recorded) != _type_of(replayed):
-        return f"`{path}` had the type {_type_of(recorded)}, and now has {_type_of(replayed)}"
+        change = f"`{path}` had the type {_type_of(recorded)}, and now has {_type_of(replayed)}"
+        if ":" in _type_of(recorded) and ":" in _type_of(replayed):
+            return f"{change}; {ALIAS_HINT}"
+        return change
     return f"`{path}`, which is {_excerpt(now, 0)}, has other content or is encoded differently"
 
 

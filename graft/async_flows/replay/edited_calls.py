@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import cache, cached_property, lru_cache
 from typing import Any, NamedTuple
 
 from graft.async_flows.pending import StepCall
@@ -25,6 +25,7 @@ from graft.plan import Node, Plan, decode
 from graft.plan.actions import FlowAction, PythonAction
 from graft.plan.calls import PageEntry
 from graft.plan.tags import Body
+from graft.values.classes import class_reference
 
 
 @lru_cache(maxsize=256)
@@ -46,7 +47,14 @@ def argument_reader(services: Services) -> ArgumentReader:
                 root_models[name] = services.decoder(False).class_of(body).__pydantic_root_model__
         return root_models[name]
 
-    return ArgumentReader(is_root_model)
+    @cache
+    def current_name(reference: str) -> str:
+        # Importing may raise anything.
+        with suppress(Exception):
+            return class_reference(services.decoder(False).find_class(reference))
+        return reference
+
+    return ArgumentReader(is_root_model, current_name)
 
 
 class RecordedCall:
@@ -79,7 +87,7 @@ class RecordedCall:
 
     def has_identity_of(self, new: StepCall) -> bool:
         """Return whether a new call differs from this one at most in its stored arguments, and by added secrets."""
-        identity = new.spec.identity(self._argument_names)
+        identity = new.identity(self._argument_names)
         if identity not in self._identities:
             self._identities[identity] = call_digest(identity, encode_arguments(self.arguments())) == self.call.digest
         return self._identities[identity]

@@ -6,6 +6,8 @@ activation that first handles a message records the converted value, and a repla
 
 An activation can be lost, and another worker then records its own conversion. A `convert` entry in the journal tells
 each cached coroutine which value was recorded, and one that has another value must be replayed.
+
+The classes of a step's exception are recorded in the same way (`graft.async_flows.values.seen_classes`).
 """
 
 from __future__ import annotations
@@ -42,6 +44,12 @@ class Conversions:
             return False
         self._unconfirmed[ordinal] = _Conversion(position, data)
         return True
+
+    def add_json(self, ordinal: int, position: int, value: object) -> None:
+        """Queue plain JSON, unless it is too large."""
+        data = msgspec.json.encode(value)
+        if len(data) <= MAX_CONVERTED_BYTES:
+            self._unconfirmed[ordinal] = _Conversion(position, data)
 
     def confirm(self, ordinal: int, recorded: Any) -> None:
         """Compare a conversion with the recorded one. Raises CoroutineOutdated if they differ."""

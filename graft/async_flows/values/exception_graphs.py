@@ -20,6 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
+from graft.async_flows.values.seen_classes import SeenClasses
+from graft.async_flows.values.task_frames import FRAMES, Location
 from graft.async_flows.values.unrecorded import Unrecorded
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.tags import Body, make_tag, wrap
@@ -32,6 +34,10 @@ OWN_PREFIX: Final = "__graft_"  # of the attributes that Graft adds to exception
 IS_REBUILT: Final = f"{OWN_PREFIX}rebuilt__"  # marks a cancellation that happened in a task
 PART_LIMITS: Final = (16 << 20, 64 << 10, 1 << 10, 32)  # the bytes of one argument or field, tried in turn
 MAX_PLAIN_BYTES: Final = 64 << 10  # a larger graph is compressed
+MAX_LOCATED: Final = 10  # the exceptions of a graph whose frames are stored
+
+Locate = Callable[[BaseException], list[Location]]
+"""A function that returns the frames to store for an exception."""
 
 # These read and write the attributes of an exception whatever properties or `__setattr__` its class defines.
 _BASE: Final[Any] = vars(BaseException)
@@ -54,6 +60,7 @@ class _Node(msgspec.Struct, omit_defaults=True):
     cause: int | None = None
     context: int | None = None
     suppresses_context: bool = False
+    frames: list[Location] = []
 
 
 class _Graph(msgspec.Struct):
@@ -64,12 +71,16 @@ class _Graph(msgspec.Struct):
 
 
 def store_graph(
-    error: BaseException, max_bytes: int, redact: Callable[[bytes], bytes], warn: Callable[[str], None]
+    error: BaseException,
+    max_bytes: int,
+    redact: Callable[[bytes], bytes],
+    warn: Callable[[str], None],
+    locate: Locate | None,
 ) -> bytes | None:
     """Return the stored form of an exception as JSON, or None if it exceeds `max_bytes` even without its fields."""
     for limit in PART_LIMITS:
         encoder = _GraphEncoder(limit)
-        data = redact(msgspec.json.encode(encoder.graph_of(error)))
+        data = redact(msgspec.json.encode(encoder.graph_of(error, locate)))
         if len(data) > MAX_PLAIN_BYTES:
             data = b'"%b"' % base64.b64encode(zlib.compress(data))
         if len(data) <= max_bytes:
@@ -89,9 +100,12 @@ class _GraphEncoder(Encoder):
         self._indexes: dict[int, int] = {}  # by the `id` of an exception
         self._class_indexes: dict[type, int] = {}
 
-    def graph_of(self, error: BaseException) -> _Graph:
+    def graph_of(self, error: BaseException, locate: Locate | None) -> _Graph:
         self._index_of(error)
         nodes = [self._node(pending) for pending in self._errors]  # the list grows meanwhile
+        if locate is not None:
+            for node, located in zip(nodes[:MAX_LOCATED], self._errors, strict=False):
+                node.frames = locate(located)
         return _Graph(nodes, list(map(self._ancestry, self._class_indexes)))
 
     def _ancestry(self, cls: type) -> list[Body]:
@@ -240,11 +254,11 @@ def _slot_values(error: BaseException) -> dict[str, Any]:
     return values
 
 
-def rebuild_graph(stored: Any, decoder: Decoder) -> BaseException:
-    """Return the exception for a stored form. Raises CodecError if the class of one of its fields has changed."""
+def rebuild_graph(stored: Any, decoder: Decoder, seen: SeenClasses) -> BaseException:
+    """Return the exception for a stored form. Raises CodecError if one of the classes in it has changed."""
     if type(stored) is str:
         stored = msgspec.json.decode(zlib.decompress(base64.b64decode(stored)))
-    builder = _GraphBuilder(msgspec.convert(stored, _Graph), decoder)
+    builder = _GraphBuilder(msgspec.convert(stored, _Graph), decoder, seen)
     decoder.codecs = {
         "exception": lambda body: builder.instance(body["index"]),
         "unrecorded": lambda body: Unrecorded(*decoder.decode(body["state"])),
@@ -259,14 +273,25 @@ def rebuild_graph(stored: Any, decoder: Decoder) -> BaseException:
 class _GraphBuilder:
     """Creates the exceptions of a graph, and only then sets their attributes, which may form cycles."""
 
-    def __init__(self, graph: _Graph, decoder: Decoder) -> None:
+    def __init__(self, graph: _Graph, decoder: Decoder, seen: SeenClasses) -> None:
         self._nodes = graph.nodes
         self._decoder = decoder
-        self._classes = [_find_class(ancestry, decoder) for ancestry in graph.classes]
+        self._seen = seen
+        self._classes = list(map(self._find_class, graph.classes))
         self._instances: dict[int, BaseException] = {}
         self._raised = [0]  # the exception and the members of its groups, as opposed to causes and the like
         for index in self._raised:
             self._raised += self._nodes[index].members
+
+    def _find_class(self, ancestry: list[Body]) -> Any:
+        try:
+            cls = self._decoder.class_of(ancestry[0], BaseException)
+        except (ImportError, LookupError, TypeError):
+            cls = _substitute_class(ancestry, self._decoder)
+            self._seen.note_class(ancestry[0], cls, is_substitute=True)
+        else:
+            self._seen.note_class(ancestry[0], cls, is_substitute=False)
+        return cls
 
     def build(self) -> BaseException:
         for index in reversed(range(len(self._nodes))):  # members first, so that deep groups need no recursion
@@ -288,9 +313,17 @@ class _GraphBuilder:
             return BaseExceptionGroup.__new__(cls, self._decoder.decode(node.args[0]), members)
         native = _native_base(cls)
         # The class of an extension module may reject these calls in any way.
-        with suppress(Exception):
-            if node.factory:
-                return _call_factory(cls, node.factory, self._decoder.decode(node.factory_args))
+        if node.factory:
+            try:
+                args = self._decoder.decode(node.factory_args)
+            except CodecError as problem:
+                self._seen.note_placeholder(problem)
+            except RecursionError:
+                # Its arguments contain the exception itself.
+                pass
+            else:
+                with suppress(Exception):
+                    return _call_factory(cls, node.factory, args)
         with suppress(Exception):
             return native.__new__(cls)
         with suppress(Exception):
@@ -306,6 +339,7 @@ class _GraphBuilder:
                 # A cause that the flow may never look at must not park it in a process that lacks a library.
                 if is_raised or isinstance(problem, ClassChanged):
                     raise
+                self._seen.note_placeholder(problem)
                 return Unrecorded(f"{subject} of {type(error).__name__} is a value of a missing class")
 
         args = node.group_args if node.members else node.args
@@ -322,6 +356,8 @@ class _GraphBuilder:
                 slots[name].__set__(error, value)
         if node.message is not None and type(error) in rebuilt_classes:
             vars(error)[MESSAGE] = self._decoder.decode(node.message)
+        if node.frames:
+            vars(error)[FRAMES] = node.frames
         if isinstance(error, asyncio.CancelledError):
             vars(error)[IS_REBUILT] = True
         if node.cause is not None:
@@ -331,13 +367,11 @@ class _GraphBuilder:
         _BASE["__suppress_context__"].__set__(error, node.suppresses_context)
 
 
-def _find_class(ancestry: list[Body], decoder: Decoder) -> Any:
-    """Return an exception's class. If this process cannot have it, derive one of that name from its ancestors."""
-    with suppress(ImportError, LookupError):
-        return decoder.class_of(ancestry[0], BaseException)
+def _substitute_class(ancestry: list[Body], decoder: Decoder) -> Any:
+    """Return a class with the name of one that this process cannot have, derived from the ancestors that it has."""
     bases: list[type] = []
     for ancestor in ancestry[1:]:
-        with suppress(ImportError, LookupError):
+        with suppress(ImportError, LookupError, TypeError):
             cls = decoder.class_of(ancestor, BaseException)
             if not any(issubclass(base, cls) for base in bases):
                 bases.append(cls)

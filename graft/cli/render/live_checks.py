@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 VERDICTS: Final = {
     REPLAYED: "replayed",
-    NO_HISTORY: "had no async flow to replay",
+    NO_HISTORY: "had no calls to replay",
     FINISHED: "finished meanwhile",
     INCOMPATIBLE: "cannot continue with this code",
     UNCHECKED: "could not be checked",

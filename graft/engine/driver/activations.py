@@ -180,6 +180,8 @@ class JournalReader:
             if step.error is not None:
                 entry.error = self._values.paths.resolve_error(scope.run, step.error)
             entry.value = self._exception(step)
+            if entry.value is not None:
+                entry.converted = self._converted(entry.ordinal)
             entry.reason = step.reason
             return
 
@@ -195,7 +197,7 @@ class JournalReader:
                 entry.signal = received_signal(node, step, entry.value)
 
     def _converted(self, ordinal: int) -> Any:
-        """Return the stored value that the message of a wait was converted to, or None. Count its size."""
+        """Return the `PageEntry.converted` of a call, or None. Count its size."""
         data = self._view.get("values", value_key(self._scope.run, self._scope.no, ordinal, CONVERTED))
         if data is None:
             return None

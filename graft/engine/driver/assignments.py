@@ -224,6 +224,7 @@ class Assigner:
             recall=cache_lookup(self._view, state, self.needed_keys, node, effect.key, path),
             flow_caches_functions=node.kind == "python" and (graph.is_async or self._caches_functions(plan)),
             workspace=_workspace(run.base),
+            is_awaited=is_regular and scope.is_call(effect.key[2]),
             is_call=graph.is_async or (is_check and bool(scope.template)),
             app=self._release_of(run, effect),
             flow=unqualified(run.name),

@@ -87,7 +87,8 @@ def _parked_items(
         path = paths.path(run.no, step.scope, step.ordinal)
         node = paths.node(values.scope(run.no, step.scope), step.ordinal)
         if step.release and awaits_code(step, node):
-            cause = step.reason.removeprefix(f"{GAVE_UP}: ")
+            # The step's reason has only the start of the cause.
+            cause = step.reason.removeprefix(f"{GAVE_UP}: ") if step.error is None else step.error.title
             text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
             return InboxItem(run.id, run.name, path, "unreplayable", text, since)
         return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since)

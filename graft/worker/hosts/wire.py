@@ -123,6 +123,7 @@ class Start(Message, frozen=True):
     run_started_ms: int = 0
     may_emit: bool = False
     flow: str = ""
+    is_awaited: bool = False
 
 
 class Cancel(Message, frozen=True):

@@ -22,6 +22,7 @@ from graft.usercode.by_value.run_copies import copy_for_run
 from graft.usercode.importer import import_module
 from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
+from graft.values.classes import has_finder
 from graft.values.encoding import JSON_SCALARS, Substitute
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
@@ -144,6 +145,7 @@ def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
     assignment = attempt.assignment
     importer = cache(partial(_import, attempt.resources, assignment.base))
     decoder = Decoder(attempt.payloads, pickle=pickle, importer=importer)
+    decoder.can_import = lambda name: _is_local(assignment.base, name) or has_finder(name)
     decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
     if is_by_value(own := getattr(assignment.node.action, "target", "")):
         decoder.prefer(decoder.task_classes(own))
@@ -204,14 +206,19 @@ async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> 
     return StoredValue(stored)
 
 
+def _is_local(base: Path, module: str) -> bool:
+    """Return whether a module is in a flow's directory."""
+    top = module.partition(".")[0]
+    return (base / top).is_dir() or (base / f"{top}.py").is_file()
+
+
 def _import(resources: WorkerResources, base: Path, name: str) -> Any:
     """Import a module from a decoding thread. Switching between flows' directories is left to the event loop."""
     if resources.code.app_code is not None:
         return importlib.import_module(name)
     top = name.partition(".")[0]
     loaded = getattr(sys.modules.get(name), "__file__", None)
-    is_local = (base / top).is_dir() or (base / f"{top}.py").is_file()
-    if not is_local or (loaded and loaded.startswith(str(base.resolve() / top))):
+    if not _is_local(base, name) or (loaded and loaded.startswith(str(base.resolve() / top))):
         return importlib.import_module(name)
     if resources.is_inline:
         return import_module(name, name, base)

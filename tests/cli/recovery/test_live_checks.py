@@ -81,7 +81,7 @@ def test_params_that_the_file_cannot_take_are_a_problem(graft):
 def test_a_flow_without_a_history_is_not_reported_as_replayed(graft, write):
     write("gate.toml", "graft = 1\nname = 'gate'\nnodes.hold.wait = 'approval'\n")
     assert graft("run", "gate.toml").code == 3
-    assert graft("check", "gate", "--live").out == "gate: 1 unfinished run: 1 had no async flow to replay\n"
+    assert graft("check", "gate", "--live").out == "gate: 1 unfinished run: 1 had no calls to replay\n"
 
 
 def test_a_wrong_name_or_location_is_an_error(graft, write):
