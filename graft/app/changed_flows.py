@@ -26,6 +26,7 @@ from graft.plan.calls import is_async
 from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
+from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
 from graft.worker.cache.imported_modules import target_modules
@@ -104,7 +105,7 @@ def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> list[
 def _flows_in(file: Path, name: str) -> Iterator[str]:
     """Yield the functions in `file` that define a flow called `name`."""
     with suppress(OSError, SyntaxError, ValueError, RecursionError):
-        for node in ast.parse(read_file(file)).body:
+        for node in parse_module(read_file(file)).body:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 for decorator in map(ast.unparse, node.decorator_list):
                     is_named = flow_name(node.name) == name or f"name={name!r}" in decorator

@@ -31,6 +31,7 @@ import attrs
 from attrs import field, frozen
 
 from graft.plan.types import MAX_TYPE_DEPTH, Type, head, kind, one_of
+from graft.syntax_trees import parse_expression
 
 STORED_AS: Final = {
     **dict.fromkeys(("str", "Decimal", "Path", "UUID", "bytes", "time"), "string"),
@@ -221,7 +222,7 @@ _FROM_STORED: Final = {
 def parse_python_type(text: str) -> PythonType:
     """Parse the text form. Raises ValueError."""
     try:
-        return _parse(ast.parse(text, mode="eval").body)
+        return _parse(parse_expression(text).body)
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         raise ValueError(f"{text[:80]!r} is not a supported Python type") from None
 

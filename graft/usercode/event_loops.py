@@ -30,6 +30,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from graft.syntax_trees import parse_module
 from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
@@ -122,7 +123,7 @@ class ModuleSource:
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         try:
             with warnings.catch_warnings(action="ignore"):
-                self._collect(ast.parse(pinned_source(str(file)) or file.read_bytes()))
+                self._collect(parse_module(pinned_source(str(file)) or file.read_bytes()))
         except (OSError, SyntaxError, ValueError):
             pass  # the import reports it
 

@@ -27,6 +27,7 @@ from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from graft.syntax_trees import parse_module
 from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction
 from graft.usercode.node_classes import NodeClass
@@ -154,7 +155,7 @@ class _Source(NamedTuple):
 def _parse(code: CodeType, contexts: frozenset[str]) -> _Source:
     try:
         text = inspect.getsource(code)
-        nodes = list(ast.walk(ast.parse(f"if True:\n{text}" if text[0].isspace() else text)))
+        nodes = list(ast.walk(parse_module(f"if True:\n{text}" if text[0].isspace() else text)))
     except (OSError, SyntaxError):
         return _Source([], [], {}, {}, frozenset(), has_hidden_keeps="keep" in code.co_names)
 

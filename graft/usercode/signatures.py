@@ -27,6 +27,7 @@ from graft.plan.python_types import (
     unwrap_annotation,
 )
 from graft.plan.signature import Signature, TaskOperand
+from graft.syntax_trees import parse_module
 from graft.usercode.annotations import type_tree
 from graft.usercode.functions import PythonFunction, resolve
 from graft.usercode.importer import TargetProblem
@@ -92,7 +93,9 @@ def untyped_operands(function: PythonFunction) -> tuple[TaskOperand, ...]:
         return ()
     finder = _OperandFinder({name: (name,) for name in types}, [name for name in types if types[name] == STR])
     try:
-        finder.visit_all(getattr(ast.parse(textwrap.dedent(inspect.getsource(function.function))).body[0], "body", []))
+        finder.visit_all(
+            getattr(parse_module(textwrap.dedent(inspect.getsource(function.function))).body[0], "body", [])
+        )
     except (OSError, TypeError, SyntaxError, RecursionError):  # no usable source
         return ()
 

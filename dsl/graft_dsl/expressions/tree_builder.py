@@ -16,6 +16,7 @@ from graft.expressions.text import spec_problem
 from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.sim_settings import KEY, StepMeasure, measure_variable
+from graft.syntax_trees import parse_expression
 from graft_dsl.expressions import syntax_errors
 from graft_dsl.expressions.parsed import Parsed, Problem, Span, Tree, sort_problems
 from graft_dsl.expressions.scanner import (
@@ -596,13 +597,7 @@ def _find_invalid_string(code: str) -> tuple[int, int] | None:
 def _parse_strictly(source: str) -> ast.Expression:
     """Parse an expression, turning warnings into SyntaxError."""
     if not _RISKY.search(source):
-        return _parse(source)
+        return parse_expression(source)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        return _parse(source)
-
-
-def _parse(source: str) -> ast.Expression:
-    tree = compile(source, "<expression>", "eval", ast.PyCF_ONLY_AST, dont_inherit=True)
-    assert isinstance(tree, ast.Expression)
-    return tree
+        return parse_expression(source)

@@ -18,6 +18,7 @@ from attrs import define, field, frozen
 
 from graft.plan.python_types import ANY, PythonType
 from graft.plan.signature import Signature
+from graft.syntax_trees import parse_module
 from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourceLocation
 from graft_dsl.python.recording import CallSite
 from graft_dsl.python.sources import Position, span_of
@@ -138,7 +139,7 @@ class _Module:
     @cached_property
     def nodes(self) -> list[ast.AST]:
         try:
-            return list(ast.walk(ast.parse("\n".join(self.lines))))
+            return list(ast.walk(parse_module("\n".join(self.lines))))
         except (SyntaxError, ValueError, RecursionError):
             return []
 

@@ -22,6 +22,7 @@ from attrs import evolve
 from graft.app.flows.python_flows import flow_builder, inspection, lazy_inspector
 from graft.errors import GraftError
 from graft.plan import Plan, encode
+from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import targets_in, without_digests
 from graft.usercode.by_value.origins import (
     extra_root,
@@ -80,7 +81,7 @@ def _imported_globals(task: Any) -> Iterator[tuple[str, str]]:
 @lru_cache(maxsize=64)
 def _constants(source: bytes) -> dict[str, Any]:
     """Return the globals that a module assigns exactly once, to a constant."""
-    tree, constants = ast.parse(source), {}
+    tree, constants = parse_module(source), {}
     bindings = Counter(
         node.id if isinstance(node, ast.Name) else node.asname or node.name
         for node in ast.walk(tree)

@@ -41,6 +41,7 @@ from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
 from graft.platform.files import read_file
+from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import targets_in, task_file
 from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
 from graft.usercode.environments.flow_base import base_directory, base_file
@@ -104,7 +105,7 @@ def _syntax_nodes(target: str, base: Path) -> list[ast.AST]:
 
 @lru_cache(maxsize=32)  # every item of a map has the same function
 def _parse_function(source: bytes, name: str) -> list[ast.AST]:
-    body = ast.parse(source).body
+    body = parse_module(source).body
     definitions = {getattr(item, "name", ""): item for item in body}
     definitions |= {ast.unparse(item.targets[0]): item for item in body if isinstance(item, ast.Assign)}
     nodes: list[ast.AST] = [ast.Name(name, ast.Load())]

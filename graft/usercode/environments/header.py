@@ -53,12 +53,13 @@ def valid_header(file: Path) -> Header | None:
 
 def _is_complete(lines: list[str], file: Path) -> bool:
     """Return whether the next line is outside any string. A step may embed a script that has its own header."""
-    import ast
     import tomllib
+
+    from graft.syntax_trees import parse_module
 
     text = "\n".join(lines)
     try:
-        ast.parse(text) if file.suffix == ".py" else tomllib.loads(text)
+        parse_module(text) if file.suffix == ".py" else tomllib.loads(text)
     except (SyntaxError, ValueError, RecursionError):
         return False
     return True

@@ -20,6 +20,7 @@ import msgspec
 from graft.plan.artifacts import is_stored, replace_stored
 from graft.plan.python_types import PythonType, annotated_type, part_type
 from graft.plan.tags import has_tags, tag_body, view
+from graft.syntax_trees import parse_module
 from graft.worker.cache.file_references import FileReference, may_be_path, role_of
 
 if TYPE_CHECKING:
@@ -150,7 +151,7 @@ def may_read_context(function: PythonFunction, attribute: str) -> bool:
     if hasattr(function.function, "__wrapped__"):
         return True
     try:
-        nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function.function)))))
+        nodes = list(ast.walk(parse_module(textwrap.dedent(inspect.getsource(function.function)))))
     except (OSError, TypeError, SyntaxError):
         return True
     harmless = [node.value for node in nodes if isinstance(node, ast.Attribute) and node.attr != attribute]

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from graft.platform.files import read_file
+from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import is_by_value, read_header
 from graft.usercode.importer import is_flow_directory, source_of
 from graft.usercode.source_tracking import is_project_code
@@ -156,7 +157,7 @@ def module_files(name: str, roots: Iterable[Path]) -> Iterator[Path]:
 def _parse(source: bytes) -> tuple[list[str], list[str]]:
     """Return the names that `source` may import, and the directories that it adds to `sys.path`."""
     try:
-        tree = ast.parse(source)
+        tree = parse_module(source)
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         return ["*"] if b"import " in source else [], []  # it may be written for a newer interpreter
     names: list[str] = []
