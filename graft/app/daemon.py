@@ -17,6 +17,7 @@ import trio
 
 from graft.api import exit_codes
 from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner, run_in_loop
+from graft.app.installation import has_installation_changed
 from graft.app.interrupts import Interrupts
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.socket import SOCKET_NAME
@@ -55,9 +56,9 @@ async def _serve(data: Path, lock: int, interrupts: Interrupts, *, for_schedules
 
 
 def _is_obsolete(data: Path) -> bool:
-    """Return whether the directory, or this installation of Graft, was deleted, so that workers need a new daemon."""
+    """Return whether the directory or this installation of Graft was deleted or replaced."""
     owner = read_lock_owner(data / LOCK)
-    return owner is None or owner.pid != os.getpid() or not os.path.exists(__file__)
+    return owner is None or owner.pid != os.getpid() or has_installation_changed()
 
 
 def main() -> int:

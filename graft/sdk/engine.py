@@ -20,6 +20,7 @@ import trio
 from graft.api import exit_codes
 from graft.api.protocol import Service
 from graft.app.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
+from graft.app.installation import has_installation_changed
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.errors import GraftError, Unreachable
@@ -158,7 +159,7 @@ class _Engine:
             with suppress(OSError):
                 self._control.send(DETACHED)
             # Handing the workers over stops new steps until the running ones end, so wait for a quiet moment.
-            while service.has_app_steps():
+            while service.has_app_steps() and not has_installation_changed():
                 await trio.sleep(POLL_SECONDS)
                 self._check_directory()
         elif active:
