@@ -618,6 +618,14 @@ class ConfirmEnded(Command):
     attempts: tuple[AttemptId, ...]
 
 
+class ClaimAttempt(Command):
+    """Record that a worker has received a `once` attempt, which it may start only after this. Idempotent."""
+
+    tag = 103
+    since_version = 13
+    attempt: AttemptId
+
+
 class MoveRun(Command):
     """Move an app's unfinished run to the current release. For `generation`, see `CancelRun`."""
 

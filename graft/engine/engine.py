@@ -38,6 +38,7 @@ from graft.engine.commands import (
     AttemptSettled,
     CancelRun,
     ChooseKeys,
+    ClaimAttempt,
     ClaimBlobs,
     ClearRun,
     Command,
@@ -651,6 +652,10 @@ def _confirm_stopped(engine: Engine, command: ConfirmStopped) -> list[Section]:
     return [(0, partial(uncertainty.confirm, s, incarnation)), *releases]
 
 
+def _claim(engine: Engine, command: ClaimAttempt) -> list[Section]:
+    return [(command.attempt.run, partial(uncertainty.claim, engine.state, command.attempt))]
+
+
 def _confirm_ended(engine: Engine, command: ConfirmEnded) -> list[Section]:
     confirm = partial(uncertainty.confirm_ended, engine.state, command.app)
     return [(attempt.run, partial(confirm, attempt)) for attempt in command.attempts]
@@ -740,6 +745,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ActivateVersion: _on_state(deployments.activate),
     RemoveDeployment: _single_section(Engine._undeploy),
     RegisterRelease: _single_section(Engine._register_release),
+    ClaimAttempt: _claim,
     ConfirmEnded: _confirm_ended,
     MoveRun: _on_state(releases.move_on_request),
     SetSchedules: _single_section(Engine._set_schedules),

@@ -63,6 +63,7 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     for step in live:
         s.edit(step)
         step.token += 1 << suspects.FAILOVER_SHIFT
+        step.awaits_claim = False  # The claim may be in the lost history.
         if suspects.may_have_run(s, step):
             _suspect_step(s, step)
     for incarnation in sorted({step.orphan for step in live if step.orphan > 0}):

@@ -23,6 +23,7 @@ from graft.engine.records import Member
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
+from graft.plan.apps import NO_WORKER
 from graft.statuses import LOST_MEMBER, MAY_STILL_RUN
 
 MAX_PAST: Final = 8  # past incarnations remembered, to reject late registrations
@@ -139,6 +140,8 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
             if is_once_here and uncertainty.unconfirmed_member(s, step.incarnation):
                 s.edit(step)
                 step.orphan, error = step.incarnation, ErrorRecord(LOST_MEMBER, f"{MAY_STILL_RUN}{member}")
+            elif step.awaits_claim:
+                error = ErrorRecord(NO_WORKER, f"{member} was lost before a worker had started the step")
             rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))
             assert rejection is None, f"{step} cannot be lost: {rejection}"
     return None

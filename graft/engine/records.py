@@ -505,6 +505,7 @@ class Step(Record):
     stream_path: str = ""  # its path, while it has `chunks`
     is_tolerated: bool = False  # it failed, and its scope continued
     release: str = ""  # in an app's run: the release that its latest attempt started on
+    awaits_claim: bool = False  # its `once` attempt cannot have started yet (`graft.engine.uncertainty`)
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

@@ -409,6 +409,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
         step.release = s.release_name(s.run_of(step))
         if s.node_of(step).effect == "once":
             step.orphan = attempt_marker(*key, step.token)
+            step.awaits_claim = True
     if s.members[member].hourly_cost:
         start_meter(s, step, line.requirements)
     s.attempts[member][key] = None
@@ -455,6 +456,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
         charge(s, step, command)
     ran_on = step.member
     release(s, step)
+    step.awaits_claim = False
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
         step.orphan = 0
     _store_artifacts(s, step, command.artifacts)

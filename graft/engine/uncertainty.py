@@ -16,6 +16,9 @@ Incarnations that registered without an `origin` could never be confirmed, and a
 A member cannot see whether an app's worker has stopped. Such an attempt therefore counts as an orphan from its start,
 under a negative marker, until the worker reports its outcome or its end (`ConfirmEnded`). That report may precede the
 loss, since a worker can reconnect before its old member is declared down.
+
+No worker would report an attempt that never reached one, such as those that a dead member is given until it is declared
+down. A worker therefore claims each attempt before starting it (`ClaimAttempt`), and an unclaimed one is requeued.
 """
 
 from __future__ import annotations
@@ -180,6 +183,16 @@ def confirm(s: State, incarnation: int) -> None:
         if member.incarnation == incarnation:  # its successor has not registered yet
             s.edit(member)
             member.origin = ""
+
+
+def claim(s: State, attempt: AttemptId) -> str | None:
+    """Record that a worker may start an attempt, unless that has been lost meanwhile."""
+    step = s.steps.get((attempt.run, attempt.scope, attempt.ordinal))
+    if step is None or step.token != attempt.token or not step.member:
+        return "the attempt has ended"
+    s.edit(step)
+    step.awaits_claim = False
+    return None
 
 
 def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:

@@ -51,6 +51,7 @@ class ReceivedAttempt:
     lines: deque[bytes] = Factory(deque)  # its unsent log, which any thread may append to
     is_discarding_lines: bool = False
     downloading: trio.CancelScope = Factory(trio.CancelScope)
+    is_claiming: bool = False  # it is `once`, and waits for permission to start
     is_stopping: bool = False  # it was cancelled, for whatever reason
     is_cancelled: bool = False  # by the member
 
@@ -205,6 +206,10 @@ class Session:
                 self.registered.set()
             case app_wire.HandOver():
                 self.released.set()
+            case app_wire.Claimed(number):
+                if (attempt := self._attempts.get(number)) is not None and attempt.is_claiming:
+                    attempt.is_claiming = False
+                    self._start_unless_frozen(attempt)
             case app_wire.Stored(error):
                 self._stored.send_nowait(error)
             case app_wire.FinishedRuns(runs):
@@ -226,7 +231,7 @@ class Session:
     # Leaving
 
     def cancel_attempts(self) -> None:
-        for attempt in self._attempts.values():
+        for attempt in list(self._attempts.values()):
             self._cancel(attempt)
 
     def say_goodbye(self) -> None:
@@ -258,16 +263,31 @@ class Session:
             return
         state.attempts[attempt.identity] = attempt
         state.ended.pop(attempt.identity, None)
-        if state.is_leaving or self._was_frozen:
-            self._finish(attempt, attempt.lost(NO_WORKER, "its worker left before it started the step"))
+        if state.is_leaving:
+            self._decline(attempt)
+        elif attempt.is_once:
+            attempt.is_claiming = True
+            self.send(app_wire.Claim(attempt.number))
+        else:
+            self._start_unless_frozen(attempt)
+
+    def _start_unless_frozen(self, attempt: ReceivedAttempt) -> None:
+        if self._was_frozen:
+            self._decline(attempt)
         else:
             self._start(attempt)
+
+    def _decline(self, attempt: ReceivedAttempt) -> None:
+        self._finish(attempt, attempt.lost(NO_WORKER, "its worker did not start the step"))
 
     def _start(self, attempt: ReceivedAttempt) -> None:
         on_progress = partial(self._receiver.report_progress, attempt.number)
         self._state.worker.start(attempt.assignment, lambda _, outcome: self._on_settled(attempt, outcome), on_progress)
 
     def _cancel(self, attempt: ReceivedAttempt) -> None:
+        if attempt.is_claiming:
+            self._decline(attempt)
+            return
         attempt.is_stopping = True
         attempt.downloading.cancel()
         self._state.worker.cancel(*attempt.identity)

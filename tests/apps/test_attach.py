@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from graft.api.deployments import Deploy
 from graft.client import Client
+from graft.dispatch.apps.workers import AppWorkers
 from graft.engine.commands import AttemptSettled, RegisterMember, UpgradeRun
 from graft.engine.driver.trials import find_conflict
 from graft.errors import Denied, Rejected, UsageError
@@ -176,8 +177,13 @@ async def test_an_old_cluster_or_server_says_what_to_do(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "message",
-    [wire.Settled(7, Outcome("succeeded", b"1")), app_wire.Log(7, b"text\n"), app_wire.Upload(7, "0" * 64, b"")],
-    ids=["outcome", "log", "upload"],
+    [
+        wire.Settled(7, Outcome("succeeded", b"1")),
+        app_wire.Log(7, b"text\n"),
+        app_wire.Upload(7, "0" * 64, b""),
+        app_wire.Claim(7),
+    ],
+    ids=["outcome", "log", "upload", "claim"],
 )
 async def test_a_worker_cannot_report_on_an_attempt_that_it_was_not_given(tmp_path, message):
     async def requests():
@@ -316,6 +322,31 @@ async def test_a_negative_check_waits_until_the_worker_confirms_that_the_functio
         world.may_return.set()
         assert await result_of(member.client, run_id) == "paid"  # the late result was ignored
         assert world.events == ["paying", "checked", "declined", "checked", "paying", "paid"]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_a_once_step_starts_only_after_its_claim(tmp_path, monkeypatch, is_committed):
+    """The stream is cut while the member handles the claim, so the step is requeued instead of becoming uncertain."""
+    real_claim = AppWorkers.claim
+    claims = []
+
+    async def claim(pool, attempt):
+        if claims:
+            return await real_claim(pool, attempt)
+        claims.append(is_committed and await real_claim(pool, attempt))
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(AppWorkers, "claim", claim)
+    async with open_site(tmp_path) as (member, client, workers):
+        worker = await workers.start(member.connect())
+        run_id = await client.start_flow("payment")
+        await until(lambda: claims)
+        await never(lambda: world.events, 0.1)
+        await worker.kill()
+        world.may_return.set()
+        await workers.start(member.connect())
+        await result_of(client, run_id)
+        assert world.events == ["paying", "declined"]
 
 
 async def test_a_stall_of_this_side_is_not_taken_for_silence_of_the_other(mock_clock):

@@ -361,7 +361,7 @@ async def key_choice(base: Path) -> None:
 
 
 async def releases(base: Path) -> None:
-    """Confirm a lost `once` attempt, park its run on a new release, roll that back, and move the run on request."""
+    """Claim, lose and confirm a `once` attempt, park its run on a new release, roll that back, and move the run."""
     await trio.lowlevel.checkpoint()
     shop, attempt = test_releases.paying(check=test_releases.CHECK)
     test_releases.lose_worker(shop)

@@ -6,8 +6,10 @@ from attrs import evolve
 from graft.engine.commands import (
     AttemptId,
     CancelRun,
+    ClaimAttempt,
     ConfirmEnded,
     DeployFlow,
+    ForceFailover,
     MoveRun,
     PauseSchedule,
     RegisterMember,
@@ -258,10 +260,22 @@ def test_only_unused_releases_are_forgotten():
 # `once` steps
 
 
-def paying(**options):
+def assigned(**options):
     shop = started(flow(once("pay", **options)))
     effect = shop.attempts[out(shop, "pay")]
     return shop, AttemptId(*effect.key, effect.token)
+
+
+def claim(shop, attempt):
+    """Claim an attempt, and return whether it may start."""
+    shop.reload()
+    return shop.apply(ClaimAttempt(attempt, **shop.stamp())).refused is None
+
+
+def paying(**options):
+    shop, attempt = assigned(**options)
+    assert claim(shop, attempt)
+    return shop, attempt
 
 
 def confirm(shop, attempt, app="shop"):
@@ -321,6 +335,32 @@ def test_an_attempt_that_no_worker_started_is_not_uncertain():
     shop, _ = paying()
     shop.end("pay", "lost", NO_WORKER)
     assert names(shop) == ["pay"]
+
+
+def test_an_attempt_that_was_lost_with_its_member_before_a_worker_claimed_it_is_requeued():
+    shop, attempt = assigned()
+    shop.attempts.clear()  # The harness would assume that it had its effect.
+    restart_member(shop)
+    assert (shop.step("pay").attempt, shop.step("pay").lost, names(shop)) == (1, 0, ["pay"])
+    assert not claim(shop, attempt)
+    assert claim(shop, attempt._replace(token=attempt.token + 1))
+
+
+def test_a_claim_is_idempotent_until_its_attempt_is_lost():
+    shop, attempt = paying()
+    assert claim(shop, attempt)
+    restart_member(shop)
+    assert status(shop, "pay") == "uncertain"
+    assert not claim(shop, attempt)
+
+
+def test_a_forced_failover_may_have_lost_the_claim():
+    shop, _ = assigned(check=CHECK)
+    shop.apply(ForceFailover())
+    shop.attempts.clear()
+    restart_member(shop)
+    shop.settle(out(shop, "check"), "skipped")
+    assert shop.step("pay").reason.startswith(WORKER_MAY_STILL_RUN)
 
 
 def test_an_undo_waits_for_the_worker():

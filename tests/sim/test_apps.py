@@ -24,6 +24,7 @@ SITUATIONS = {
     "promoted",
     "late_effects",
     "confirmed",
+    "unclaimed",
 }
 
 

@@ -21,6 +21,7 @@ class AppAttempt(SentAttempt):
         super().__init__(assignment, settle)
         self.kind = kind_of(assignment)
         self.send_cancel: Callable[[], None] | None = None  # set once a worker has it
+        self.may_start = assignment.node.effect != "once"  # or else, once its worker's claim is committed
         self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied
 
     def lost(self, type: str, title: str) -> Outcome:

@@ -54,6 +54,8 @@ class WorkerPool(Protocol):
 
     async def wait_registered(self) -> None: ...
 
+    async def claim(self, attempt: AppAttempt) -> bool: ...
+
     def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None: ...
 
 
@@ -83,6 +85,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._silence = app_wire.Silence()
         self._scope = trio.CancelScope()
         self._log_store = LogStore(self._host.environment.log_directory)
+        self._claims: set[int] = set()  # the numbers of the unsettled attempts that it has claimed
         self._logs: dict[int, StepLog] = {}  # by attempt number
         self._uploads, self._pieces = trio.open_memory_channel[app_wire.Upload](app_wire.UPLOAD_WINDOW)
 
@@ -121,7 +124,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 nursery.start_soon(self._exchange_heartbeats)
                 nursery.start_soon(self._store_uploads)
                 nursery.start_soon(self._offer_slots)
-                await self._read(pieces)
+                await self._read(pieces, nursery)
         self._pool.remove(self)
         worker = self._worker
         name = f"the worker {worker.hostname}:{worker.pid} of {worker.app}"
@@ -131,7 +134,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             await self._pool.wait_registered()
         while self.attempts:
             attempt = self.attempts.pop(next(iter(self.attempts)))
-            if self._has_left:
+            if self._has_left or not attempt.may_start:
                 self._settle(attempt, attempt.lost(NO_WORKER, f"{name} left before it started the step"))
             else:
                 self._settle(attempt, attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}"))
@@ -143,12 +146,12 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         await self._pool.wait_registered()
         self.send(app_wire.Registered())
 
-    async def _read(self, pieces: AsyncIterable[bytes]) -> None:
+    async def _read(self, pieces: AsyncIterable[bytes], nursery: trio.Nursery) -> None:
         try:
             async for piece in pieces:
                 self._silence.reset()
                 for message in self._frames.feed(piece):
-                    self._handle(message)
+                    self._handle(message, nursery)
         except wire.ProtocolError as error:
             self.close(f"it sent {error}")
         self.close("its connection closed")
@@ -183,7 +186,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     # Messages
 
-    def _handle(self, message: app_wire.WorkerMessage) -> None:
+    def _handle(self, message: app_wire.WorkerMessage, nursery: trio.Nursery) -> None:
         match message:
             case app_wire.Alive():
                 self._is_alive.set()
@@ -195,6 +198,11 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                     self._uploads.send_nowait(message)
                 except trio.WouldBlock:
                     raise wire.ProtocolError("too many pieces of a file at once") from None
+            case app_wire.Claim(number):
+                if number in self._claims:
+                    raise wire.ProtocolError("a second claim of an attempt")
+                nursery.start_soon(self._claim, self._attempt(number))
+                self._claims.add(number)
             case app_wire.Ended(attempts):
                 self._pool.confirm_ended(self._app, attempts)
             case app_wire.ScratchRuns(runs):
@@ -206,6 +214,15 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 self.close("it has left")
             case _:
                 self._handle_report(message)
+
+    async def _claim(self, attempt: AppAttempt) -> None:
+        attempt.may_start = await self._pool.claim(attempt)
+        if attempt.number not in self.attempts:
+            return
+        if attempt.may_start:
+            self.send(app_wire.Claimed(attempt.number))
+        else:
+            self.cancel(attempt)
 
     def _is_finished(self, number: int) -> bool:
         state = self._host.engine.state
@@ -223,6 +240,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def _settle(self, attempt: AppAttempt, outcome: Outcome) -> None:
         self._used[attempt.kind] -= 1
+        self._claims.discard(attempt.number)
         if (step_log := self._logs.pop(attempt.number, None)) is not None:
             step_log.close()
         unsupplied = outcome.stored_hashes() - attempt.uploaded

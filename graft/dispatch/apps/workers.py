@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
-from graft.engine.commands import AttemptId, ConfirmEnded
+from graft.engine.commands import AttemptId, ClaimAttempt, ConfirmEnded
 from graft.engine.driver.environment import AttachedWorker
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -152,6 +152,15 @@ class AppWorkers(Stage, MemberObserver):
             self._registered = trio.Event()
             for attempt in [attempt for queue in self._queued.values() for attempt in queue]:
                 self._settle(attempt, attempt.lost(NO_WORKER, "no worker was free to start the step"))
+
+    async def claim(self, attempt: AppAttempt) -> bool:
+        """Record that a worker has a `once` attempt, and return whether it may start it."""
+        identity = AttemptId(*attempt.assignment.key, attempt.assignment.token)
+        while True:
+            try:
+                return (await self.host.submitter.request(ClaimAttempt(identity, **self.host.stamp()))).refused is None
+            except (Rejected, StorageError):
+                await trio.sleep(RETRY_SECONDS)  # There may be no leader at the moment.
 
     def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None:
         """Record that the functions of some `once` attempts do not run."""

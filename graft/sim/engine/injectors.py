@@ -293,8 +293,11 @@ def _pick_member(world: EngineWorld, rng: SplitMix) -> str | None:
 
 
 def die(world: EngineWorld, rng: SplitMix) -> None:
+    crash_member(world, rng, _pick_member(world, rng))
+
+
+def crash_member(world: EngineWorld, rng: SplitMix, member: str | None) -> None:
     """Crash a member, which may restart before its lease expires."""
-    member = _pick_member(world, rng)
     if member is not None:
         incarnation = world.incarnations[member]
         world.crashed.add(incarnation)

@@ -43,6 +43,12 @@ class HandOver(wire.Message, frozen=True):
     """A request to attach to another member. This one closes the stream once the running attempts have settled."""
 
 
+class Claimed(wire.Message, frozen=True):
+    """The response to `Claim`, once it is committed. The attempt is cancelled instead if it is refused."""
+
+    number: int
+
+
 class Stored(wire.Message, frozen=True):
     """The response to each `Upload`."""
 
@@ -70,6 +76,12 @@ class Upload(wire.Message, frozen=True):
     number: int
     sha256: str
     data: Annotated[bytes, Meta(max_length=PIECE_BYTES)]
+
+
+class Claim(wire.Message, frozen=True):
+    """A request for permission to start a `once` attempt, whose end the worker is going to report."""
+
+    number: int
 
 
 class Ended(wire.Message, frozen=True):
@@ -102,6 +114,7 @@ MemberMessage = (
     | Lease
     | Registered
     | HandOver
+    | Claimed
     | Stored
     | FinishedRuns
 )
@@ -113,6 +126,7 @@ WorkerMessage = (
     | Alive
     | Log
     | Upload
+    | Claim
     | Ended
     | ScratchRuns
     | Leave

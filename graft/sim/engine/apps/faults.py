@@ -98,6 +98,12 @@ def drain_worker(world: AppWorld, rng: SplitMix) -> None:
     _inject_into_worker(world, rng, lambda worker: world.leave(worker, rng.choice(DRAINS_MS)))
 
 
+def die_before_claim(world: AppWorld, rng: SplitMix) -> None:
+    """Crash the member that is next given a `once` attempt, before a worker can claim it."""
+    world.pending_crashes.append(lambda member: injectors.crash_member(world, rng, member))
+    start_run(world, rng)
+
+
 def _inject_into_worker(world: AppWorld, rng: SplitMix, fault: Callable[[AppWorker], None]) -> None:
     """Apply a fault to any worker, or to the next that starts a `once` function. A replacement usually follows."""
 
@@ -162,6 +168,7 @@ INJECTORS: Final[dict[str, Callable[[AppWorld, SplitMix], None]]] = {
     injector.__name__: injector
     for injector in (
         add_worker, kill_worker, freeze_worker, cut_off_worker, drain_worker, start_run, release, roll_back, move_run,
+        die_before_claim,
     )
 }  # fmt: skip
 
@@ -173,6 +180,7 @@ def heal(world: AppWorld) -> None:
     """Roll back or ship a fix, and let the stopping members exit. Flawed releases may keep workers next to a fix."""
     rng = stream(world.trial.seed, "heal")
     world.pending_faults.clear()
+    world.pending_crashes.clear()
     for member in sorted(world.incarnations):
         if world.engine.state.members[member].stopping:
             world.down(member)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from graft.engine import Applied, StartAttempt
 from graft.engine.commands import (
     AttemptId,
+    ClaimAttempt,
     Command,
     ConfirmEnded,
     ConfirmStopped,
@@ -98,8 +99,12 @@ class AppWorld(EngineWorld):
         self.flawed: set[str] = set()
         self.workers: list[AppWorker] = []
         self.executions: dict[StartAttempt, Execution] = {}
+        # The `once` attempts that no worker has claimed yet.
+        self._unclaimed: set[StartAttempt] = set()
         # Each of these is applied to the worker that next starts a `once` function.
         self.pending_faults: list[Callable[[AppWorker], None]] = []
+        # Each of these is applied to the member that is next given a `once` attempt.
+        self.pending_crashes: list[Callable[[str], None]] = []
         self._script = draw_script(stream(trial.seed, "script"))
         self._draws = stream(trial.seed, "workers")
         # The latest registration of each incarnation, without the slots of its workers.
@@ -281,7 +286,28 @@ class AppWorld(EngineWorld):
         node = state.node_of(step)
         self.budgets.check_start(step, effect)
         assert self._identify(effect.key) not in self._recorded, f"{effect} repeats a recorded step"
+        if step.release and node.effect == "once":
+            self._unclaimed.add(effect)
+            if self.pending_crashes:
+                self.pending_crashes.pop(0)(effect.member)
+            self.call_later(self._draws.below(3), self._claim, effect)
+        else:
+            self._execute(effect)
 
+    def _claim(self, attempt: StartAttempt) -> None:
+        """Claim and start a `once` attempt, unless its member has crashed."""
+        if attempt.incarnation in self.crashed:
+            return
+        self._unclaimed.discard(attempt)
+        applied = self.submit(ClaimAttempt(AttemptId(*attempt.key, attempt.token)))
+        assert (applied.refused is None) == (self.attempts.get(attempt.key) == attempt), f"{attempt}: {applied.refused}"
+        if applied.refused is None:
+            self._execute(attempt)
+
+    def _execute(self, effect: StartAttempt) -> None:
+        state = self.engine.state
+        step = state.steps[effect.key]
+        node = state.node_of(step)
         if step.release:
             worker = self._pick_worker(effect, step.release, is_function=is_function(node))
             if worker is None:
@@ -386,6 +412,10 @@ class AppWorld(EngineWorld):
         return super().settle(key, status, error, value, **more)
 
     def _lose(self, member: str) -> dict[StepKey, StartAttempt]:
+        for key, attempt in list(self.attempts.items()):
+            if attempt.member == member and attempt in self._unclaimed:
+                self.fired["unclaimed"] += 1
+                del self.attempts[key]  # It can have had no effect, and counts against no limit.
         lost = super()._lose(member)
         for key in lost:
             self.budgets.record(key, "lost", None)
