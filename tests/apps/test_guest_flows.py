@@ -10,6 +10,7 @@ import traceback
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -89,24 +90,21 @@ def test_every_kind_of_step_runs_here_inside_around_step():
     assert seen == [(what, True) for what in expected]
 
 
-def test_a_failure_is_logged_once(caplog):
+def logged_failures(caplog, order, way):
+    """Run a flow that fails, and return the levels and titles of Graft's records."""
+    caplog.clear()
+    with pytest.raises(graft.RunBlocked if way == "undo" else RunFailed):
+        graft.run(order, {"way": way})
+    records = [record for record in caplog.records if record.name == "graft.app"]
+    return [(record.levelno, record.args["title"]) for record in records]
+
+
+def test_a_failure_that_no_flow_catches_is_one_error_with_the_tasks_frames(caplog):
     app = graft.App("shop", release="r1")
 
-    @task(retry=Retry(2, initial="1ms"))
+    @task
     def charge():
         raise ValueError("declined")
-
-    @task(timeout="1ms")
-    async def hang():
-        await asyncio.Event().wait()
-
-    @task(executor="process")
-    def isolated():
-        pass
-
-    @flow
-    async def inner():
-        raise KeyError("inner")
 
     @flow
     def traced():
@@ -128,10 +126,6 @@ def test_a_failure_is_logged_once(caplog):
     async def order(way: str):
         if way == "task":
             await charge()
-        elif way == "timeout":
-            await hang()
-        elif way == "sub-flow":
-            await inner()
         elif way == "def sub-flow":
             await traced()
         elif way == "sub-flow of a task":
@@ -139,6 +133,49 @@ def test_a_failure_is_logged_once(caplog):
         elif way == "undo":
             await reserve().undo(refund)
             raise OSError("own")
+
+    logged = partial(logged_failures, caplog, order)
+    warning = (logging.WARNING, "ValueError: declined")
+    error = (logging.ERROR, "ValueError: declined")
+    with app.testing():
+        assert logged("task") == [warning, error]
+        frames = traceback.extract_tb(caplog.records[-1].exc_info[2])
+        assert [(frame.name, frame.line) for frame in frames] == [
+            ("order", "await charge()"),
+            ("charge", 'raise ValueError("declined")'),
+        ]
+        assert logged("def sub-flow") == [error]
+        assert logged("sub-flow of a task") == [warning, error]
+        assert logged("undo") == [(logging.ERROR, "OSError: own"), (logging.ERROR, "RuntimeError: no refund")]
+
+
+def test_a_failure_is_logged_once(caplog):
+    app = graft.App("shop", release="r1")
+
+    @task(retry=Retry(2, initial="1ms"))
+    def charge():
+        raise ValueError("declined")
+
+    @task(timeout="1ms")
+    async def hang():
+        await asyncio.Event().wait()
+
+    @task(executor="process")
+    def isolated():
+        pass
+
+    @flow
+    async def inner():
+        raise KeyError("inner")
+
+    @app.flow
+    async def order(way: str):
+        if way == "task":
+            await charge()
+        elif way == "timeout":
+            await hang()
+        elif way == "sub-flow":
+            await inner()
         elif way == "signal":
             await graft.signal("never", timeout="1ms")
         elif way == "executor":
@@ -150,25 +187,11 @@ def test_a_failure_is_logged_once(caplog):
             await charge()
         raise OSError("own")
 
-    def logged(way):
-        caplog.clear()
-        with pytest.raises(graft.RunBlocked if way == "undo" else RunFailed):
-            graft.run(order, {"way": way})
-        records = [record for record in caplog.records if record.name == "graft.app"]
-        return [(record.levelno, record.args["title"]) for record in records]
-
+    logged = partial(logged_failures, caplog, order)
     declined = [(logging.WARNING, "ValueError: declined")] * 2
     error = (logging.ERROR, "ValueError: declined")
     with app.testing():
         assert logged("task") == [*declined, error]
-        frames = traceback.extract_tb(caplog.records[-1].exc_info[2])
-        assert [(frame.name, frame.line) for frame in frames] == [
-            ("order", "await charge()"),
-            ("charge", 'raise ValueError("declined")'),
-        ]
-        assert logged("def sub-flow") == [declined[0], error]
-        assert logged("sub-flow of a task") == [*declined, error]
-        assert logged("undo") == [(logging.ERROR, "OSError: own"), (logging.ERROR, "RuntimeError: no refund")]
         assert logged("own") == [*declined, (logging.ERROR, "OSError: own")]
         assert caplog.records[-1].exc_info[0] is OSError
         assert logged("timeout") == [(level, "timed out after 0.001 s") for level in (logging.WARNING, logging.ERROR)]

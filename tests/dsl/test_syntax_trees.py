@@ -1,5 +1,7 @@
 import ast
 import gc
+import traceback
+from contextlib import contextmanager
 
 import pytest
 
@@ -24,3 +26,37 @@ def test_parsing_survives_another_parse_during_a_garbage_collection(parse, mode)
         gc.callbacks.remove(interrupt)
     assert interruptions
     assert ast.dump(tree) == ast.dump(ast.parse(SOURCE, mode=mode))
+
+
+@contextmanager
+def parsing_in_every_collection():
+    """Parse at the start of each collection, as another thread may if a finalizer lets it run."""
+
+    def interrupt(phase, info):
+        if phase == "start":
+            ast.parse("1")
+
+    thresholds = gc.get_threshold()
+    gc.set_threshold(1, 1 << 30, 1 << 30)
+    gc.callbacks.append(interrupt)
+    try:
+        yield
+    finally:
+        gc.callbacks.remove(interrupt)
+        gc.set_threshold(*thresholds)
+
+
+def test_parsing_survives_if_every_attempt_is_interrupted():
+    source = "[" + "a + 1, " * 50 + "]"
+    with parsing_in_every_collection():
+        tree = parse_module(source)
+        assert (gc.isenabled(), gc.get_threshold()[0]) == (True, 1)
+    assert ast.dump(tree) == ast.dump(ast.parse(source))
+
+
+def test_a_traceback_is_formatted_if_its_parsing_is_interrupted():
+    with pytest.raises(KeyError) as raised:
+        {"a": 1}["b"] + 1
+    with parsing_in_every_collection():
+        text = "".join(traceback.format_exception(raised.value))
+    assert '{"a": 1}["b"] + 1' in text
