@@ -21,7 +21,13 @@ PACKAGES = ("graft", "dsl/graft_dsl")
 CODE = (*PACKAGES, "tests", "examples", "fuzz", "docs")
 # Generated, installed, or for users.
 FOREIGN = ("graft/transport/proto/", "graft/web/ui/node_modules/", "dsl/graft_dsl/templates/", "docs/_build/")
-MAY_SLEEP = ("tests/bench/", "tests/chaos/", "tests/compatibility/async_project/", "tests/support/waiting.py")
+MAY_SLEEP = (
+    "tests/apps/acceptance/shop/",
+    "tests/bench/",
+    "tests/chaos/",
+    "tests/compatibility/async_project/",
+    "tests/support/waiting.py",
+)
 WORDS = {".py", ".md", ".toml", ".yaml", ".yml", ".sh", ".tla", ".proto", ".service"}
 
 # Code that simulations never run: sockets and step processes.
