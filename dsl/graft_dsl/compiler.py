@@ -107,9 +107,15 @@ class Compiled:
         return documents
 
     @property
+    def app(self) -> str:
+        """The name of the app that the flow's source declares it in, or an empty string."""
+        documents = {} if self.declared is None else self.documents
+        return next((document.app for document in documents.values()), "")
+
+    @property
     def simulation(self) -> Simulation:
         """The `[sim]` settings."""
-        return build_simulation(self.declared)
+        return evolve(build_simulation(self.declared), app=self.app)
 
     @property
     def schedules(self) -> tuple[DeclaredSchedule, ...]:
@@ -163,15 +169,18 @@ def compile_documents(
     splice: SimOverride | None = None,
     allow_outside: bool = False,
     pauses_gc: bool = True,
+    app: str | None = None,
 ) -> Compiled:
     """Compile the documents from `build_flow`, resolving paths against `base`. See `compile_file`.
 
     With `pauses_gc`, the garbage collector of the whole process is disabled meanwhile, which speeds up a large flow.
+    `app` names the app whose workers will run it, or is "" for none. It defaults to the app of the first document.
     """
     first = next(iter(documents))
     directory = Path(documents[first].places[()].file).parent
     compiler = _Compiler(python, flows, splice, None if allow_outside else ProjectBoundary.find(directory))
     compiler.pauses_gc = pauses_gc
+    compiler.app = documents[first].app if app is None else app
     return compiler.compile(*open_python_flow(documents, first), first, base, "flow")
 
 
@@ -282,6 +291,7 @@ class _Compiler:
     splice: SimOverride | None = None
     border: ProjectBoundary | None = None
     pauses_gc: bool = True
+    app: str = ""  # the app whose workers run the root flow, and so all its sub-flows
     reports: list[DiagnosticReport] = field(factory=list)
     shared: dict[str, IncludedFile] = field(factory=dict)  # included files, by real path
     flows: dict[str | int, FlowDecl | None] = field(factory=dict)  # by real path, or `id` of a Python document
@@ -343,6 +353,8 @@ class _Compiler:
         target: str = node.keys["flow"]
         siblings: dict[str, WrittenDocument] = getattr(flow.source, "siblings", {})  # empty for TOML
         if target in siblings:
+            if self.rejects_app(flow, siblings[target], (*node.at, "flow")):
+                return None
             key = id(siblings[target])
             if key not in self.flows:
                 self.flows[key] = self.load_flow(*open_python_flow(siblings, target), flow.base, "flow")
@@ -396,7 +408,19 @@ class _Compiler:
         if built is None:
             return None
         documents, base = built
-        return *open_python_flow(documents, next(iter(documents))), base, "flow"
+        first = next(iter(documents))
+        if self.rejects_app(flow, documents[first], at):
+            return None
+        return *open_python_flow(documents, first), base, "flow"
+
+    def rejects_app(self, flow: FlowDecl, sub_flow: WrittenDocument, at: At) -> bool:
+        """Report an error and return True if a sub-flow would run outside the app that it belongs to."""
+        if sub_flow.app in ("", self.app):
+            return False
+        message = f"this flow belongs to the app {sub_flow.app}, so only a run of that app can have it as a sub-flow"
+        hint = "start it as a separate run, with `graft.run` in a task, or declare its caller on the same app"
+        flow.report.error("GR604", message, at, suggestion=hint)
+        return True
 
     def report_cycle(self, flow: FlowDecl, node: NodeDecl, key: str, target: str) -> None:
         names = [os.path.basename(opened) or display_name for opened, display_name, _, _ in self.stack]

@@ -42,8 +42,10 @@ def has_owner(data: str) -> bool:
 
 
 def has_scheduler(data: str) -> bool:
-    """Return whether the owner is a server or a daemon, which are the processes that run schedules."""
-    return not {"serve", "daemon", "--detach"}.isdisjoint(owner_command(data))
+    """Return whether the owner runs schedules: a server, a daemon, or one to which an app's worker has attached."""
+    from graft.storage.lock import SCHEDULER_MARK
+
+    return not {"serve", "daemon", "--detach", SCHEDULER_MARK}.isdisjoint(owner_command(data))
 
 
 def is_served(data: str) -> bool:

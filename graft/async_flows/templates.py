@@ -92,8 +92,12 @@ def template_of(
     base: Path,
     recorder: Recorder | None = None,
     app: AppCode | None = None,
+    app_name: str = "",
 ) -> bytes:
-    """Return the encoded template for a step of `flow`, whose directory is `base`. Raises GraftError."""
+    """Return the encoded template for a step of `flow`, whose directory is `base`. Raises GraftError.
+
+    `app_name` is that of the run's app. A simulation has it without `app`.
+    """
     keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
     inherited = {key: option.value for key, option in keys.items()}
     entry = _cache_entry(
@@ -104,9 +108,10 @@ def template_of(
         base,
         recorder,
         app,
+        app_name,
     )
     if entry.template is None:
-        compilation = _Compilation(spec, base, recorder, app)
+        compilation = _Compilation(spec, base, recorder, app, app_name)
         # In an empty context no flow is running, so calling a task declares a node.
         entry.template = encode(Context().run(compilation.compile, flow, keys, secrets))
     return entry.template
@@ -129,11 +134,14 @@ def _empty() -> None:
 class _Compilation:
     """The compilation of one template."""
 
-    def __init__(self, spec: StepSpec, base: Path, recorder: Recorder | None, app: AppCode | None) -> None:
+    def __init__(
+        self, spec: StepSpec, base: Path, recorder: Recorder | None, app: AppCode | None, app_name: str
+    ) -> None:
         self._spec = spec
         self._base = base
         self._recorder = recorder
         self._app = app
+        self._app_name = app_name
         self._inspection = inspection(base)
         # The targets of the tasks that the node refers to, and their undecorated functions by those targets.
         self._targets: dict[Callable[..., Any], str] = {}
@@ -182,6 +190,7 @@ class _Compilation:
             flows=_build_sub_flow if self._app is None else _refuse_sub_flow,
             allow_outside=True,
             pauses_gc=False,
+            app=self._app_name,
         )
 
     # The hooks of the compiler

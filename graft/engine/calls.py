@@ -68,6 +68,7 @@ from graft.statuses import (
     EARLIER_GENERATION,
     FINAL,
     GAVE_UP,
+    NO_CLEANUP,
     RESTARTED,
     SLEEPING,
     SUSPENDED,
@@ -208,6 +209,9 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
         # The agenda passes it to `graft.engine.operations.releases.handle_refusal`.
         s.agenda.append((steps.REFUSED, (step, error)))
         return
+    if step.release and scope.status != "running" and s.scopes[scope.run, 0].outcome == "cancelled":
+        _cancel_without_cleanup(s, scope, step)
+        return
     if scope.status != "running" or not s.journal_of(scope).calls:
         reason = f"{error.type}: {error.title}"
         steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)
@@ -216,6 +220,11 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
     step.is_resumed = False
     reason = f"{GAVE_UP}: {error.title}"
     steps.park(s, step, reason[:MAX_REASON])
+
+
+def _cancel_without_cleanup(s: State, scope: Scope, function: Step) -> None:
+    """Finish the function of a cancelled scope, which its release cannot resume to handle the cancellation."""
+    steps.finish(s, function, "cancelled", f"{scope.reason}; {NO_CLEANUP}")
 
 
 def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None:
@@ -545,10 +554,14 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
 def request_stop(s: State, scope: Scope) -> bool:
     """Ask the function of a cancelled scope to clean up. Return False if there is no need, or it cannot."""
     function = function_of(s, scope)
-    if function is None or function.status in FINAL or s.is_parked(function):
+    if function is None or function.status in FINAL:
         return False
     if not history_of(scope).seen:
         # No activation has been recorded, so there is nothing to clean up.
+        return False
+    if s.is_parked(function):
+        if function.release:
+            _cancel_without_cleanup(s, scope, function)
         return False
     append(s, scope, Entry("stop", 0, s.meta.clock))
     wake(s, scope)

@@ -36,7 +36,10 @@ WORKER_LEFT: Final = "worker_left"
 REPLAY: Final = "replay"
 """A failed attempt that the release cannot continue: it lacks the target, or does not match the history."""
 
-FIX_RELEASE_HINT: Final = "ship a fix or roll back, which retries it without a command"
+FIX_RELEASE_HINT: Final = (
+    "ship a fix or roll back, which retries it without a command; if a withdrawn release made its calls, "
+    "restore them for this run, or use `graft cancel`"
+)
 """The remedy for a run that its release cannot continue."""
 
 

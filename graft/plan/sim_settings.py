@@ -239,6 +239,7 @@ class Simulation:
         base: The directory from which step functions and custom models are imported.
         unattended: No operator retries parked steps or resolves uncertain ones.
         runs_all: All functions and commands are real, unless their mock says otherwise or they cannot run.
+        app: The name of the app that the flow belongs to.
     """
 
     members: int = 3
@@ -256,6 +257,7 @@ class Simulation:
     min_slots: int = 0  # in the whole cluster
     environment: TaskEnvironment = field(factory=TaskEnvironment)
     runs_all: bool = False
+    app: str = ""
 
     @property
     def real_steps(self) -> list[str]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.errors import GraftError
 from graft.import_aliases import keep_released_names
+from graft.statuses import NO_CLEANUP
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem, RunView
@@ -56,6 +57,8 @@ class RunBlocked(GraftError):
 
 def failure_of(run: RunView) -> RunFailed:
     """Return the exception for a run that finished unsuccessfully."""
+    from graft.api.json_records import walk_steps
+
     errors = () if run.error is None else tuple(run.error.leaves())
     listed = [part for error in errors[:MAX_LISTED] for part in dict.fromkeys((error, next(error.origins())))]
     lines = [f"{error.node or run.name}: {error.title} ({error.type})\n{error.detail}".rstrip() for error in listed]
@@ -63,6 +66,9 @@ def failure_of(run: RunView) -> RunFailed:
         lines.append(f"and {len(errors) - MAX_LISTED} more")
     message = f"run {run.run_id} {run.status.replace('_', ' ')}: " + ("\n".join(lines) or run.reason)
     hint = f"`graft.get_run({run.run_id!r}, flow).retry()` reruns the steps that did not succeed"
+    if run.status == "cancelled" and any(step.reason.endswith(NO_CLEANUP) for step in walk_steps(run.steps)):
+        message += f"; {NO_CLEANUP}"
+        hint = "undos are not affected, but whatever its `except` and `finally` blocks would have done is left to you"
     cls = RunCancelled if run.status == "cancelled" else RunFailed
     return cls(message, run_id=run.run_id, status=run.status, errors=errors, hint=hint)
 

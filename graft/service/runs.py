@@ -261,7 +261,7 @@ class Runs(RunReader):
             return False
         new = _encoded_params(command.params)
         # A param that was added after the run started has its default there.
-        defaults = {param.name: param.default for param in start.plan.root.params}
+        defaults = {param.name: _canonical(param.default) for param in start.plan.root.params if param.default}
         old = defaults | _encoded_params(self._view.params(run.no, 0) or b"{}")
         return all(new[name] == old.get(name) for name in named)
 
@@ -808,10 +808,20 @@ class Runs(RunReader):
             raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`", code=code)
 
 
-def _encoded_params(data: bytes) -> dict[str, str]:
+def _encoded_params(data: bytes) -> dict[str, bytes]:
     """Return the canonical JSON of each param in a stored object."""
-    params = msgspec.json.decode(data)
-    return {name: msgspec.json.encode(value, order="sorted").decode() for name, value in params.items()}
+    params = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    return {name: _canonical(value) for name, value in params.items()}
+
+
+def _canonical(text: str | msgspec.Raw) -> bytes:
+    """Return JSON with sorted keys, in which `4.0` is `4`. Callers differ in how they write a whole `float`."""
+
+    def read_float(digits: str) -> float:
+        number = float(digits)
+        return int(number) if number.is_integer() else number
+
+    return msgspec.json.encode(msgspec.json.Decoder(float_hook=read_float).decode(text), order="sorted")
 
 
 def _rejection_code(rejection: str) -> str:

@@ -27,6 +27,7 @@ from graft.safe_text import one_line
 
 LOCK = "lock"  # file name within the data directory
 COMMAND_LENGTH = 120
+SCHEDULER_MARK = "[scheduler]"  # see `mark_scheduler`
 ORPHAN_TIMEOUT_SECONDS = 2.0
 
 
@@ -130,6 +131,18 @@ def last_alive(path: Path) -> int | None:
         return path.stat().st_mtime_ns // 1_000_000
     except OSError:
         return None
+
+
+def mark_scheduler(path: Path) -> None:
+    """Record that this process, which holds the lock, has begun to run schedules.
+
+    The mark is part of the command, because earlier releases cannot read a lock file that has further keys.
+    """
+    owner = read_lock_owner(path)
+    if owner is not None:
+        marked = evolve(owner, command=f"{owner.command} {SCHEDULER_MARK}")
+        with suppress(OSError), open(path, "r+b", buffering=0) as file:
+            file.write(msgspec.json.encode(asdict(marked)) + b"\n")
 
 
 def read_lock_owner(path: Path) -> LockOwner | None:

@@ -275,6 +275,18 @@ def test_an_existing_id_is_compared_by_flow_name_and_given_params(app, shared_da
         graft.run(new_order, {"colour": "red"}, id="same")
 
 
+def test_a_whole_float_is_the_same_param_however_it_is_written(app):
+    @app.flow
+    async def weigh(kilos: float, parts: list[float]):
+        return kilos
+
+    with app:
+        graft.run(weigh, {"kilos": 4, "parts": [1.0, 3]}, id="whole")
+        assert graft.run(weigh, {"kilos": 4.0, "parts": [1, 3.0]}, id="whole") == 4
+        with pytest.raises(RunConflict):
+            graft.run(weigh, {"kilos": 4.5, "parts": [1, 3]}, id="whole")
+
+
 def test_a_failure_is_logged_once_and_a_retry_keeps_recorded_calls(app, caplog, capfd):
     calls = []
 

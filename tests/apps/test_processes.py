@@ -168,6 +168,9 @@ def test_a_command_that_owns_the_directory_hands_it_over_after_the_running_tasks
     start_order(project)
     until_sync(lambda: project.read("swept"))
     assert owner_of(project.data) == command.pid
+    code, listed, notices = project.graft("schedule", "ls")
+    assert (code, notices) == (0, "")
+    assert "sweep" in listed
 
     project.write("done", "")
     command.see("waiting for the running steps of the app shop")

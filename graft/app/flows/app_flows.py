@@ -27,15 +27,9 @@ class AppFlow:
     location_arguments: LocationArguments
 
 
-def app_of(compiled: Compiled) -> str:
-    """Return the name of the app that a flow's source declares it in, or an empty string."""
-    documents = {} if compiled.declared is None else compiled.documents
-    return next((document.app for document in documents.values()), "")
-
-
 def refuse_app_flow(compiled: Compiled) -> None:
     """Raise UsageError if a flow that is about to be stored with its code belongs to an app."""
-    if app := app_of(compiled):
+    if app := compiled.app:
         raise UsageError(
             f"the flow {compiled.plan.name} belongs to the app {app}, whose workers have its code",
             hint="entering the app registers its flows, schedules and triggers: "

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve
 
 from graft.app.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
-from graft.app.flows.app_flows import AppFlow, app_of, describe_app_flow
+from graft.app.flows.app_flows import AppFlow, describe_app_flow
 from graft.app.flows.flow_environments import check_subflow_headers, flow_environment
 from graft.app.flows.python_flows import build, flow_builder, lazy_inspector, python_target
 from graft.errors import UsageError
@@ -112,7 +112,7 @@ def compile_flow(
             raise read_error(path, error) from error
         if imported is not None and _has_python(compiled.plan):
             imported += _imported_files(apart())
-        if on_app_flow is not None and python_flow is not None and app_of(compiled):
+        if on_app_flow is not None and python_flow is not None and compiled.app:
             on_app_flow(describe_app_flow(python_flow, compiled.plan.name, apart()))
     if resolve_python:
         check_subflow_headers(_subflow_files(compiled.declared), file, environment())

@@ -17,6 +17,8 @@ Nothing is recorded for a replay that has diverged. `graft.engine.calls.settle` 
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.pending import AwaitedCall, LoopTimer, StepCall, describe_call
 from graft.async_flows.replay import divergence
@@ -27,6 +29,12 @@ from graft.async_flows.step_loop import StepLoop, encode_arguments
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry
 from graft.statuses import CANCELLED_BY_FLOW
+
+_OTHER_RELEASE: Final = (
+    "if the flow was edited after release {release}, put that change under `graft.patched`. If {release} was withdrawn "
+    "and made the call without `graft.patched`, no patch can select its runs: restore the call for their ids "
+    "(`graft check --live` lists them, and `graft.info().run_id` has the run's), or cancel them"
+)
 
 
 class ReplayCheck:
@@ -149,6 +157,14 @@ class ReplayCheck:
     def _unmatched(self, recorded: Call, details: CallDetails | None) -> Diverged:
         """Return the error for a recorded call that the function has not made."""
         earlier = f"it called {describe_call(recorded)}"
+        if not (recorded.release and self.other_releases.has_made(recorded)):
+            return self._compare(earlier, recorded, details)
+        error = self._compare(f"on release {recorded.release}, {earlier}", recorded, details)
+        error.hint = _OTHER_RELEASE.format(release=recorded.release)
+        return error
+
+    def _compare(self, earlier: str, recorded: Call, details: CallDetails | None) -> Diverged:
+        """Return the error that contrasts a recorded call, described as `earlier`, with the closest new one."""
         call = self._calls.unrecorded.closest(recorded)
         if call is None:
             return self._diverged(earlier, self._describe_present())

@@ -21,7 +21,7 @@ from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, Node
 from graft.plan.apps import REPLAY, app_base, release_key, release_of
 from graft.plan.calls import is_function
-from graft.statuses import FINAL, GAVE_UP, MOVED
+from graft.statuses import FINAL, MOVED, RELEASE_GAVE_UP
 
 
 def _current_release(s: State, run: Run) -> Release | None:
@@ -122,7 +122,7 @@ def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
         steps.refund(s, step, f"{MOVED}{s.release_name(run)}")
         return
     step.error = error
-    steps.park(s, step, f"{GAVE_UP}: {error.title}"[: calls.MAX_REASON])
+    steps.park(s, step, f"{RELEASE_GAVE_UP}{error.title}"[: calls.MAX_REASON])
 
 
 def retry_parked(s: State) -> None:

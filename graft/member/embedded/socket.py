@@ -72,7 +72,7 @@ async def open_socket(
     file = _inode(data / SOCKET_NAME)
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_serve, engine, sock, calls, on_failure)
+            nursery.start_soon(_serve, engine, data, sock, calls, on_failure)
             try:
                 yield calls
             finally:
@@ -95,16 +95,18 @@ def _inode(path: Path) -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-async def _serve(engine: Embedded, sock: socket.socket, calls: SocketCalls, on_failure: Callable[[str], None]) -> None:
+async def _serve(
+    engine: Embedded, data: Path, sock: socket.socket, calls: SocketCalls, on_failure: Callable[[str], None]
+) -> None:
     await trio.lowlevel.wait_readable(sock)
     try:
         serve = await trio.to_thread.run_sync(_import_server)
-        await serve(engine, sock, calls)
+        await serve(engine, data, sock, calls)
     except Exception as error:
         on_failure(f"other processes can no longer reach this one: {type(error).__name__}: {error}")
 
 
-def _import_server() -> Callable[[Embedded, socket.socket, SocketCalls], Awaitable[None]]:
+def _import_server() -> Callable[[Embedded, Path, socket.socket, SocketCalls], Awaitable[None]]:
     """Import the server. This is slow, so it runs in a thread."""
     from graft.member.embedded.socket_server import serve
 

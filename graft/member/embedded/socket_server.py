@@ -6,6 +6,7 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import trio
@@ -22,6 +23,7 @@ from graft.service.local import LocalService
 from graft.service.maintenance.backup import Backups
 from graft.service.maintenance.key_rotation import MemberKeys
 from graft.service.status import cluster_status
+from graft.storage.lock import LOCK, mark_scheduler
 from graft.transport.calls import Caller
 from graft.transport.limits import Limits
 from graft.transport.proto import graft_pb2 as pb
@@ -88,23 +90,24 @@ class SingleMember:
 
 
 async def _attach(
-    engine: Embedded, requests: AsyncIterator[pb.AttachRequest], caller: Caller
+    engine: Embedded, data: Path, requests: AsyncIterator[pb.AttachRequest], caller: Caller
 ) -> AsyncGenerator[pb.AttachReply, None]:
     """Serve the worker of an app, whose schedules must fire whichever process owns the directory."""
     if not engine.host.orchestrator.scheduler.is_enabled:
         engine.host.start_schedules()
+        mark_scheduler(data / LOCK)
     async with aclosing(attach(engine.apps, engine, requests, caller)) as replies:
         async for reply in replies:
             yield reply  # noqa: ASYNC119 - the transport closes it
 
 
-async def serve(engine: Embedded, sock: socket.socket, calls: SocketCalls) -> None:
+async def serve(engine: Embedded, data: Path, sock: socket.socket, calls: SocketCalls) -> None:
     """Serve connections on `sock` until cancelled."""
     workflows = workflow_handlers(LocalService(engine))
     if engine.environments is not None:
         workflows = with_environments(workflows, engine.environments)
     handlers = {
-        "Workflows": {**workflows, "Attach": partial(_attach, engine)},
+        "Workflows": {**workflows, "Attach": partial(_attach, engine, data)},
         "Cluster": cluster_handlers(SingleMember(engine)),
     }
     services = {

@@ -138,6 +138,7 @@ def _load_program(
 
     program = program or Program()
     program.base = Path(simulation.base).resolve()
+    program.app = simulation.app
     program.importing, program.on_template = cluster.setup.tier().importing, partial(_add_shapes, shapes)
     for block in filter(is_async, cluster.graph.plan.blocks):
         program.resolve(block.nodes[-1], program.base / block.directory)

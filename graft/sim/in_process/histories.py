@@ -97,7 +97,8 @@ class SimulatedHost(FlowHost):
         return params
 
     def template(self, spec: StepSpec) -> bytes:
-        return template_of(self._flow, spec, self.execution.loop.secrets, self._history.base, self._program)
+        secrets = self.execution.loop.secrets
+        return template_of(self._flow, spec, secrets, self._history.base, self._program, app_name=self._program.app)
 
 
 class _ReplayHost(SimulatedHost):

@@ -46,6 +46,7 @@ class Program:
 
     def __init__(self) -> None:
         self.base = Path.cwd()  # of the root flow
+        self.app = ""  # the name of the root flow's app
         self.importing: Importing = nullcontext
         self.on_template: Callable[[Plan, Simulation, Any], None] = lambda plan, simulation, example: None
         self.modules: dict[str, ModuleType] = {}

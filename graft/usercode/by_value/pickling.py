@@ -48,6 +48,8 @@ def store_task(task: Any, base: Path) -> str:
     try:
         pickler.dump_task(task)
         _CanonicalPickler(SimpleNamespace(write=lambda data: digest.update(_raw(data)))).dump_task(task)
+    except UsageError:
+        raise
     except Exception as error:  # `__reduce__` methods raise anything
         raise _unpicklable(name, pickler, error) from None
     modules, data = sorted(filter(None, pickler.modules)), buffer.getvalue()
@@ -120,6 +122,13 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
             if not origins.is_importable_module(value.__name__):
                 raise TypeError(f"workers cannot import the module {value.__name__}")
             self.modules.add(value.__name__)
+        elif hasattr(type(value), "with_options") and (app := getattr(value, "__dict__", {}).get("app")):
+            if name := self._by_name(value):
+                return name
+            raise UsageError(
+                f"the flow `{value.__name__}` belongs to the app {app.name}, so it cannot be copied to another process",
+                hint="declare its caller on the same app, or move it to a module and use `graft.run` in a task",
+            )
         elif self._callables is not None and hasattr(type(value), "with_options"):
             if name := self._by_name(value):
                 return name

@@ -55,6 +55,7 @@ class FlowHost(Services):
         # A run that moves to another release starts a new epoch, so a coroutine has one release.
         app = attempt.assignment.app
         self.release = "" if app is None else app.release
+        self._app_name = "" if app is None else app.app
 
         # The attempt that is running the coroutine, or None between activations.
         self.attempt: RunningAttempt | None = attempt
@@ -251,7 +252,8 @@ class FlowHost(Services):
             self.warn(warning)
         attempt = self._attempt
         app = attempt.resources.code.app_code
-        template = template_of(self._flow, spec, self.execution.loop.secrets, attempt.assignment.base, app=app)
+        secrets = self.execution.loop.secrets
+        template = template_of(self._flow, spec, secrets, attempt.assignment.base, app=app, app_name=self._app_name)
         self._check_no_secret(template)
         return template
 
