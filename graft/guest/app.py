@@ -62,9 +62,11 @@ class App:
 
         app = graft.App("shop", release=os.environ.get("GIT_SHA"))
 
+
         @app.flow
         async def order(cart: Cart) -> str:
             return await charge(cart)
+
 
         async with app:
             receipt = await graft.arun(order, {"cart": cart})
