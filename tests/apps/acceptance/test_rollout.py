@@ -12,6 +12,7 @@ from tests.apps.acceptance.rollout import Rollout
 pytestmark = pytest.mark.release
 
 CLIENTS = 3
+CLOCK_SKEW_MS = 50  # The time of an event can be slightly behind the system clock.
 
 
 async def inbox_of(engine, kind):
@@ -108,8 +109,11 @@ async def may_stay(rollout, view, kind):
 def check_no_repeats(executions, events):
     """Check that no call started after its success was recorded, and return how many started again before that."""
     succeeded_at = {}
+    starts = Counter()
     for event in events:
-        if event.what == "succeeded":
+        if event.what == "running" and event.path not in succeeded_at:
+            starts[event.path] += 1
+        elif event.what == "succeeded":
             succeeded_at.setdefault(event.path, event.at)
     calls = defaultdict(list)
     for execution in executions:
@@ -118,10 +122,11 @@ def check_no_repeats(executions, events):
     for attempts in calls.values():
         counts["executions"] += len(attempts)
         counts["executions that followed an interrupted one"] += len(attempts) - 1
-        if times := [succeeded_at[attempt["step"]] for attempt in attempts if attempt["step"] in succeeded_at]:
+        (step,) = {attempt["step"] for attempt in attempts}
+        assert len(attempts) <= starts[step], attempts
+        if step in succeeded_at:
             counts["recorded steps"] += 1
-            # Events have whole milliseconds.
-            assert all(attempt["at"] < min(times) + 1 for attempt in attempts), (attempts, times)
+            assert all(attempt["at"] < succeeded_at[step] + CLOCK_SKEW_MS for attempt in attempts[1:]), attempts
     return counts
 
 
