@@ -46,7 +46,7 @@ from graft.usercode import Context
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.classes import class_name
-from graft.worker.python.current_step import calling_step
+from graft.worker.python.current_step import running_step, thread_owner
 from graft.worker.python.typed_values import exact_value, make_decoder
 
 if TYPE_CHECKING:
@@ -432,7 +432,7 @@ def _encode_result(result: Any) -> str:
 
 def _decode(text: str) -> Any:
     """Restore a result with the step's own classes, which may have been sent by value."""
-    step = calling_step()
+    step = running_step() or thread_owner()
     decoder = Decoder() if step is None else make_decoder(cast("RunningAttempt", step.attempt), pickle=False)
     try:
         return decoder.decode(msgspec.json.decode(text))

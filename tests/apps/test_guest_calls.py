@@ -19,6 +19,7 @@ import trio
 
 from graft.guest.worker import running_guest
 from graft.plan.actions import RunAction
+from graft.worker.python.library_hooks import hook_libraries
 from tests.apps.guests import app_loop, open_guest
 from tests.support.attempts import error, value
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, never, until
@@ -236,6 +237,7 @@ async def test_max_steps_limits_threads(tmp_path):
 
 
 async def test_output_and_subprocesses_are_left_alone(tmp_path, capsys):
+    hook_libraries()  # as another kind of worker in this process would
     async with open_guest(tmp_path) as bench:
         value(await bench.step(start_sleeper))
     with shared.child as child:

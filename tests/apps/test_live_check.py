@@ -2,7 +2,7 @@
 
 import json
 import os
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Annotated
 
@@ -13,7 +13,7 @@ import graft
 from graft.app.stored_runs import StoredRuns
 from graft.cli.read_session import stored_runs
 from graft.client import Client
-from graft.errors import UnknownFlow
+from graft.errors import UnknownFlow, UnknownRun
 from graft.guest.replay_check import check_app_runs
 from graft.member.embedded.socket import short_path
 from graft.storage import open_reader
@@ -134,7 +134,9 @@ def data(tmp_path_factory):
 
 def is_settled(data):
     async def paths(reader: StoredRuns, run_id):
-        return {event.path for event in await reader.events(run_id) if event.what == "waiting"}
+        with suppress(UnknownRun):  # The daemon has not flushed its start yet.
+            return {event.path for event in await reader.events(run_id) if event.what == "waiting"}
+        return set()
 
     async def main():
         expected = {"order-1": "pack/packed", "order-2": "pack/packed", "report": "sleep", "audit": "go"}

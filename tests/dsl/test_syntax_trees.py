@@ -10,6 +10,20 @@ from graft.syntax_trees import parse_expression, parse_module
 SOURCE = "[" + "a + 1, " * 2000 + "]"  # Building its tree starts a garbage collection.
 
 
+@contextmanager
+def collecting(callback, allocations):
+    """Collect the youngest generation after so many allocations, whatever earlier tests have set."""
+    thresholds = gc.get_threshold()
+    gc.collect(0)
+    gc.set_threshold(allocations, 1 << 30, 1 << 30)
+    gc.callbacks.append(callback)
+    try:
+        yield
+    finally:
+        gc.callbacks.remove(callback)
+        gc.set_threshold(*thresholds)
+
+
 @pytest.mark.parametrize(("parse", "mode"), [(parse_module, "exec"), (parse_expression, "eval")])
 def test_parsing_survives_another_parse_during_a_garbage_collection(parse, mode):
     interruptions = []
@@ -18,17 +32,12 @@ def test_parsing_survives_another_parse_during_a_garbage_collection(parse, mode)
         if not interruptions:
             interruptions.append(ast.parse("1"))
 
-    gc.collect()
-    gc.callbacks.append(interrupt)
-    try:
+    with collecting(interrupt, 700):
         tree = parse(SOURCE)
-    finally:
-        gc.callbacks.remove(interrupt)
     assert interruptions
     assert ast.dump(tree) == ast.dump(ast.parse(SOURCE, mode=mode))
 
 
-@contextmanager
 def parsing_in_every_collection():
     """Parse at the start of each collection, as another thread may if a finalizer lets it run."""
 
@@ -36,14 +45,7 @@ def parsing_in_every_collection():
         if phase == "start":
             ast.parse("1")
 
-    thresholds = gc.get_threshold()
-    gc.set_threshold(1, 1 << 30, 1 << 30)
-    gc.callbacks.append(interrupt)
-    try:
-        yield
-    finally:
-        gc.callbacks.remove(interrupt)
-        gc.set_threshold(*thresholds)
+    return collecting(interrupt, 1)
 
 
 def test_parsing_survives_if_every_attempt_is_interrupted():

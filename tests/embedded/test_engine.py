@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 from graft.api.runs import RunView, StepView
 from graft.api.starts import Start
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.state.loader import Loader
 from graft.errors import AbsentValue, RunConflict, StorageError, StoreFormatUnknown, UnknownRun
-from graft.member.embedded.engine import Embedded, open_embedded
+from graft.member.embedded.engine import RAFT_CONFIG, Embedded, open_embedded
 from graft.member.embedded.socket import SOCKET_NAME, listen, open_socket
 from graft.service.queries.history import open_history
 from graft_dsl import coerce_params, compile_text
@@ -629,7 +630,9 @@ async def test_an_older_release_rejects_newer_data(desk: Desk, monkeypatch: pyte
     def load(*_: object) -> None:
         pytest.fail("it read the state")
 
-    monkeypatch.setattr("graft.raft.driver.driver.CLUSTER_VERSION", CLUSTER_VERSION - 1)
+    monkeypatch.setattr(
+        "graft.member.embedded.engine.RAFT_CONFIG", evolve(RAFT_CONFIG, max_version=CLUSTER_VERSION - 1)
+    )
     monkeypatch.setattr(Loader, "load", load)
     with pytest.raises(StoreFormatUnknown, match=f"runs at version {CLUSTER_VERSION}, this program understands 1 to"):
         async with desk.graft():

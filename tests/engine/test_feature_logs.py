@@ -34,7 +34,7 @@ STATES = {
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),
     "orphans": (18, "a236b741abfc6b04"),
-    "releases": (20, "9826fdc4e9047466"),
+    "releases": (20, "63c27429e80221bd"),
     "schedules": (16, "6ac1c97b143c8763"),
     "standbys": (7, "1952549c214ef968"),
     "state": (8, "2c4ab86814a3a316"),

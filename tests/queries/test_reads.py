@@ -46,6 +46,8 @@ def check_signal(graft, run):
 READS: dict[str, Callable[[Embedded, str], Any]] = {
     "artifacts": lambda graft, run: graft.artifacts(run),
     "active_runs": lambda graft, run: graft.active_runs(),
+    "app_views": lambda graft, run: graft.app_views(),
+    "workers": lambda graft, run: graft.workers("default"),
     "audit_page": lambda graft, run: graft.audit_page("changes"),
     "cached": lambda graft, run: graft.cached(),
     "check_signal": check_signal,

@@ -33,7 +33,14 @@ from graft.worker.processes.fork_signals import reset_signals_in_forks
 from graft.worker.processes.process_table import TAG
 from graft.worker.processes.step_processes import StepProcesses
 from graft.worker.processes.supervisor_client import START_LOCK
-from graft.worker.python.current_step import INIT_LOCK, PythonStep, mark_thread, running_step, thread_owner
+from graft.worker.python.current_step import (
+    INIT_LOCK,
+    PythonStep,
+    calling_step,
+    mark_thread,
+    running_step,
+    thread_owner,
+)
 from graft.worker.python.process_state import copy_environment
 
 RESOURCE_TRACKERS = (b"multiprocessing.resource_tracker", b"loky.backend.resource_tracker")
@@ -51,6 +58,8 @@ def owning_step() -> PythonStep | None:
     if step is None:
         step = thread_owner()
         return None if step is None or step.is_finished else step
+    if step.guest is not None:
+        return None
     if step.is_finished:
         raise PermissionError(errno.EPERM, "the step was stopped and can no longer start processes")
     return step
@@ -176,7 +185,7 @@ def _wrap_fork(fork: Callable[[], Any]) -> Callable[[], Any]:
 def _wrap_exit(real_exit: Callable[[int], NoReturn], process: int) -> Callable[[int], NoReturn]:
     @functools.wraps(real_exit)
     def end(status: int) -> NoReturn:
-        if os.getpid() == process and (running_step() or thread_owner()) is not None:
+        if os.getpid() == process and calling_step() is not None:
             raise SystemExit(status)
         real_exit(status)
 

@@ -73,8 +73,12 @@ def thread_owner() -> PythonStep | None:
 
 
 def calling_step() -> PythonStep | None:
-    """Return the running step, or else the owner of this thread."""
-    return running_step() or thread_owner()
+    """Return the step for which a hook acts: the running one, or else the owner of this thread.
+
+    The hooks that another worker has installed in this process must leave the steps of an app alone.
+    """
+    step = running_step() or thread_owner()
+    return step if step is not None and step.guest is None else None
 
 
 def call_for_step(step: PythonStep, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
