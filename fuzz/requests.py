@@ -125,6 +125,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "CheckRun", pb.CheckRunRequest(run_id="live", plan=plan, base="/")
     yield "OutlineReplay", pb.OutlineReplayRequest(run_id="live")
     yield "ReadTrial", pb.TrialRequest(run_id="live", scope=1, start=1)
+    yield "Apps", pb.AppsRequest()
+    yield "Workers", pb.WorkersRequest()
     yield "Quota", pb.QuotaRequest()
     yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])
     yield "Inspect", pb.InspectRequest(outline={"run_id": "live", "path": "each"})

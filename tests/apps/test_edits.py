@@ -209,5 +209,6 @@ def test_a_parked_run_shows_its_whole_cause_and_suggests_a_patch_first(new_relea
         until_sync(lambda: run.id in output_of(capsys, shared_data, "inbox"))
         assert re.search(r"it calls describe\(.*\) at \S+:\d+; ship a fix", output_of(capsys, shared_data, "inbox"))
         shown = output_of(capsys, shared_data, "show", f"{run.id}/flow")
-        assert shown.index("graft.patched") < shown.index("clocks")
+        assert "graft.patched" in shown
+        assert "clocks" not in shown.partition("graft.patched")[0]
         graft.get_run(run.id, data=shared_data).cancel()

@@ -386,7 +386,7 @@ async def test_step_cancelled_during_a_fetch_never_starts(autojump_clock: object
             raise AssertionError("it kept none")
 
     assignment = SimpleNamespace(
-        key=(1, 0, 0), token=7, recall=None, state=(), node=PlanNode("a", SleepAction(("const", 1)))
+        key=(1, 0, 0), token=7, app=None, recall=None, state=(), node=PlanNode("a", SleepAction(("const", 1)))
     )
     async with trio.open_nursery() as nursery:
         worker = Pipeline([Replication(cast(Any, Files()), nursery)], cast(Any, Lacking()), nursery)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from random import Random
 
@@ -17,7 +17,7 @@ from fuzz.requests import REQUEST_METHODS, send, valid_requests
 from fuzz.seeds import SEEDS, TESTS, flows
 from fuzz.targets import TARGETS
 from graft.api.plans import decode_untrusted_plan
-from graft.errors import InvalidFlow
+from graft.errors import InvalidFlow, RunConflict
 from graft.expressions import render
 from graft.plan import encode
 from graft_dsl import compile_text, to_toml
@@ -59,7 +59,9 @@ def test_structurally_mutated_seeds(name: str, count: int) -> None:
 def test_member_accepts_the_seed_requests() -> None:
     """Otherwise the fuzzer would exercise only rejections. Two are exempt, since no file or request is stored."""
     for method, request in valid_requests():
-        send(method, request)
+        # These two are for the runs of apps, and the member has none.
+        with pytest.raises(RunConflict) if method in ("OutlineReplay", "ReadTrial") else nullcontext():
+            send(method, request)
     assert REQUEST_METHODS.keys() - {method for method, _ in valid_requests()} == {"File", "Reply"}
 
 

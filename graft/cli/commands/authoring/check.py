@@ -12,7 +12,7 @@ import click
 from graft.api import exit_codes
 from graft.app.flows.executors import executor_warnings
 from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings
-from graft.app.flows.python_flows import python_target
+from graft.app.flows.python_flows import PythonTarget, lazy_inspector, python_target
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
@@ -77,7 +77,7 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         from graft.guest.loading import load_object, names_django_project
 
         # The other process does not set up Django, so it cannot import a module that uses models.
-        if codes == [RAISED] and not names_django_project():
+        if not (names_django_project() if codes == [RAISED] else _names_app(named)):
             raise
         try:
             with redirect_stdout(sys.stderr):
@@ -89,6 +89,23 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         if isinstance(subject, App):
             return subject
         raise
+
+
+def _names_app(target: PythonTarget) -> bool:
+    """Return whether a target is an app. Another process looks, so that an invalid flow is not imported here."""
+    with lazy_inspector() as inspector:
+        return bool(inspector().call(_is_app, target, description="importing it"))
+
+
+def _is_app(target: PythonTarget) -> bool:
+    from graft.guest.app import App
+    from graft.usercode.importer import import_module
+
+    try:
+        module = import_module(target.display_name, target.module, target.base)
+    except Exception:  # The caller has an error to report already.
+        return False
+    return isinstance(getattr(module, target.name, None), App)
 
 
 def _compiled_flows(target: str, subject: Compiled | App | None) -> list[tuple[str, Compiled]]:

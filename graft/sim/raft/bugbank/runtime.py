@@ -84,8 +84,8 @@ BUGS: Final[tuple[Bug, ...]] = (
         "a cancelled attempt does not settle",
         edit(
             "worker.worker:Worker._run_next",
-            "if not self._closing:",
-            "if not (self._closing or attempt.cancel_requested):",
+            "attempt.settle(attempt.assignment,",
+            "attempt.cancel_requested or attempt.settle(attempt.assignment,",
         ),
     ),
     synthetic(
