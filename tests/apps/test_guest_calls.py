@@ -181,7 +181,7 @@ async def test_a_loop_that_shuts_down_loses_its_steps(tmp_path, app):
 
 
 async def test_a_loop_that_is_closed_without_running_does_not_hang_a_step(tmp_path):
-    loop = asyncio.new_event_loop()
+    loop = asyncio.SelectorEventLoop()  # trio-asyncio, once imported, refuses `new_event_loop` under Trio
     async with open_guest(tmp_path, loop=loop) as bench:
         cancelled = bench.begin(wait_forever, effect="once")
         dropped = bench.begin(wait_forever)
