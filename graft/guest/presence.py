@@ -168,7 +168,7 @@ class Presence:
             await self._stop_worker(waiter, self._app.drain_seconds)
             await self._start_worker(waiter, loop)
         except BaseException:
-            # The caller was cancelled, but the test goes on and still needs a worker.
+            # The caller was cancelled, but the test continues and still needs a worker.
             if self._entry is not None:
                 self._worker = WorkerThread(self._app, self._entry.location, self._test_loop)
             raise

@@ -1,4 +1,4 @@
-"""Where the tasks of an app run, how they are stopped, and what `around_step` sees of them."""
+"""The execution and cancellation of an app's tasks, and `around_step`."""
 
 from __future__ import annotations
 

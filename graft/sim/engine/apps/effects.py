@@ -1,4 +1,4 @@
-"""What the `once` functions of an app have really done, whatever the engine has been told."""
+"""A model of the actual effects of an app's `once` functions, independent of the engine's records."""
 
 from __future__ import annotations
 
