@@ -94,6 +94,7 @@ HOST_WAIT: Final = "waited for a private host for "  # followed by the duration
 PLACEABLE: Final = "a member can run it"
 APPROVAL: Final = "approval: "  # followed by the prompt
 SIGNAL: Final = "signal: "  # followed by the signal name
+PEER: Final = "run: "  # followed by the id of the run that the step waits for
 ANSWERS: Final = (APPROVAL, SIGNAL)
 PARTLY_UNDONE: Final = "partly_undone"  # a replaced map item was undone, and the undo step runs again
 NO_ANSWER: Final = "nobody answered in time"

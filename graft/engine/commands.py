@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.records import ClusterConfig, ReleaseFlow, fields_decoder
+from graft.engine.records import ClusterConfig, Peer, ReleaseFlow, fields_decoder
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -53,7 +53,7 @@ is not in the run's plan has its signal checked by a decision.
 A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
 A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
 The function of an async flow keeps its warning as the reason of its success. A converted message is recorded.
-The answers of `graft.patched` are recorded.
+The answers of `graft.patched` are recorded. A run counts the changes to the outcomes of its requests.
 """
 
 FAIR_RULES: Final = 3
@@ -144,6 +144,7 @@ class StartRun(Command):
     `reused` holds reused results of root nodes, and `reused_items` those of their items, as JSON tables by `each_key`.
     `excluded` lists root nodes to skip. `decided` holds initial decisions that depend only on the params. For `leader`,
     see `Run.home`. The `audit` record is appended, and `first_signal` delivered, only if the run is created.
+    With an `alias`, it is created only if no unfinished run has that (`graft.engine.registries.aliases`).
     """
 
     tag = 2
@@ -164,6 +165,45 @@ class StartRun(Command):
     started_by: Annotated[str, Since(11)] = ""
     audit: Annotated[tuple[bytes, int] | None, Since(11)] = None  # see `AppendAudit`: a record, and the capacity
     first_signal: Annotated[FirstSignal | None, Since(12)] = None
+    alias: Annotated[str, Since(13)] = ""
+
+
+class PeerStart(NamedTuple):
+    """The run that a `CallPeer` creates. The first fields are those of `StartRun`."""
+
+    plan: str
+    params: bytes
+    base: str
+    key: str
+    alias: str
+    # True if the plan is the one in the step's action, and not a registered one.
+    is_embedded: bool
+    # The most unfinished runs that may descend from the same outside start.
+    max_descendants: int
+
+
+class CallPeer(Command):
+    """Act on another run for a `ready` step, and advance that step (`graft.engine.operations.peers`).
+
+    `was_done` is the `Peer.is_done` that the leader saw. With an `error`, the step fails, and `value` has the details.
+    Otherwise the command performs its `start`, its `message` or the cancellation with the reason `cancel`, if any. Then
+    the step succeeds with `value`, or without one waits for `Peer.topic`. `seen` is the leader's version of that topic.
+    """
+
+    tag = 104
+    since_version = 13
+    run: int
+    scope: int
+    ordinal: int
+    generation: int
+    was_done: bool = False
+    peer: Peer | None = None
+    start: PeerStart | None = None
+    message: FirstSignal | None = None
+    cancel: str | None = None
+    seen: int = 0
+    value: bytes | None = None
+    error: ErrorRecord | None = None
 
 
 class Decided(Command):

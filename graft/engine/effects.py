@@ -6,7 +6,7 @@ Effects are hints. After a restart, the driver derives them from the state again
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -70,12 +70,11 @@ class RunRemoved(msgspec.Struct, frozen=True):
     plans: tuple[str, ...]
 
 
-STATE_TOPIC: Final = -1
-STREAM_TOPIC: Final = -2
-
-
 class Announced(msgspec.Struct, frozen=True):
-    """Notice of news for a run's callers. Any other topic than these two is the number of a request; None is all."""
+    """Notice of news for a run's callers. A topic is one in `graft.engine.records`, or the number of a request.
+
+    None stands for all topics.
+    """
 
     run: int
     topics: tuple[int, ...] | None

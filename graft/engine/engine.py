@@ -110,6 +110,7 @@ from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.prefetch import Want, required_loads
 from graft.engine.records import CHANGES, NONE, REUSED_ITEMS, Release, Run, Scope, Step, digest, id_key
 from graft.engine.registries import (
+    aliases,
     apps,
     audit,
     cache,
@@ -225,6 +226,9 @@ class Engine:
         self._result = existing
         if existing:
             return admission.EXISTS
+        if (taken := aliases.check_start(s, command)) is not None:
+            self._result = taken[1]
+            return taken[0]
         graph = s.plans.get(command.plan)
         if graph is None:
             return NO_PLAN
@@ -240,6 +244,8 @@ class Engine:
         run.request, run.may_repeat = request_digest(command), may_repeat
         run.schedule, run.scheduled_time, run.backfill = command.schedule, command.scheduled_time, command.backfill
         run.no_cache, run.home, run.started_by = command.no_cache, command.leader, command.started_by
+        run.alias = command.alias
+        aliases.take(s, run)
         if command.audit:
             audit.append(s, CHANGES, *command.audit)
         for ordinal, results in command.reused_items:

@@ -50,7 +50,7 @@ def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -
     # A hook starts on its caller's release, so it has not tried those that were offered since the caller joined that.
     run.moved = caller.moved
     run.may_repeat = suspects.is_suspect(s, caller)
-    s.index_hook(run)
+    s.index_run(run)
     s.record_event(run.no, 0, NONE, "running", "", 1)
     scopes.start_root(s, scopes.create_root(s, run, _encode(payload)), {}, frozenset())
 

@@ -31,7 +31,7 @@ from graft.engine.commands import (
 )
 from graft.engine.operations import answers
 from graft.engine.records import anomaly_key, id_key
-from graft.engine.registries import apps, cache, triggers
+from graft.engine.registries import aliases, apps, cache, triggers
 from graft.engine.state import State
 from graft.statuses import FINAL
 
@@ -64,6 +64,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
                 loads.append(Want("id", id_key(command.run_id)))
             if command.plan not in s.plans:
                 loads.append(Want("plan", command.plan))
+            if isinstance(command, StartRun):
+                loads += [Want("id", key) for key in aliases.keys_of(command)]
         case FireTrigger(plan=plan):
             loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
             loads += [Want("plan", plan)] if plan not in s.plans else []

@@ -52,6 +52,7 @@ REPLY: Final = 16  # the reply to a request, likewise
 PUBLISHED: Final = 17  # a field of the published state, by the digest of its name: see `series_key`
 CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
 CONVERTED: Final = 19  # the value that an async flow has converted a wait's message to, or an exception's classes
+ALIASED: Final = 20  # the `alias_message_key` of an answer, under its number: see `slot_key`
 OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
@@ -240,6 +241,14 @@ class KeyChoice(NamedTuple):
     earlier: tuple[int, ...]  # the numbers of the messages that precede the choice
 
 
+class ClosedSignal(NamedTuple):
+    """A signal that a run no longer accepts, and the call that closed it."""
+
+    name: str
+    scope: int
+    ordinal: int
+
+
 class Run(Record):
     """One execution of a plan. Invariant: `status` is final exactly when the root scope has ended."""
 
@@ -296,6 +305,12 @@ class Run(Record):
     expired_histories: int = 0  # how many of those have expired
     logs_expired_at: int = 0  # members delete the logs that its deleted steps wrote before this time (Unix ms)
     moved: int = 0  # sequence number of when it joined its app's release (`graft.engine.operations.releases`)
+    alias: str = ""  # with its namespace (`graft.engine.registries.aliases`)
+    starter: str = ""  # the id of the run whose flow started it (`graft.engine.operations.peers`)
+    has_starter_code: bool = False  # it is a flow object of its starter, and so needs that run's environment
+    origin: int = 0  # the outermost run from which it descends by such starts, or 0
+    closed_signals: tuple[ClosedSignal, ...] = ()
+    replies: int = 0  # increases whenever the outcome of a request may have changed
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -436,6 +451,25 @@ class Scope(Record):
         return scope_key(self.run, self.no)
 
 
+END_TOPIC: Final = 0
+STATE_TOPIC: Final = -1
+STREAM_TOPIC: Final = -2
+REOPEN_TOPIC: Final = -3
+
+
+class Peer(NamedTuple):
+    """The run that a call acts on (`graft.plan.peers`)."""
+
+    id: str
+    no: int
+    # True once the call has had its effect, which no retry repeats.
+    is_done: bool = False
+    # True if cancelling the call cancels the run.
+    is_owned: bool = False
+    # The news that the step waits for, besides the end of the run: one of the topics, or the number of a request.
+    topic: int = END_TOPIC
+
+
 class Step(Record):
     """One instance of a node, identified by its scope and ordinal.
 
@@ -506,6 +540,7 @@ class Step(Record):
     is_tolerated: bool = False  # it failed, and its scope continued
     release: str = ""  # in an app's run: the release that its latest attempt started on
     awaits_claim: bool = False  # its `once` attempt cannot have started yet (`graft.engine.uncertainty`)
+    peer: Peer | None = None
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -523,7 +558,14 @@ class Step(Record):
     @property
     def needs_user(self) -> bool:
         """True if only a user, or the running check of an uncertain step, can end the wait."""
-        return self.status == "uncertain" or (self.status == "waiting" and not (self.is_timed or self.is_suspended))
+        if self.status != "waiting":
+            return self.status == "uncertain"
+        return not (self.is_timed or self.is_suspended or self.awaits_peer)
+
+    @property
+    def awaits_peer(self) -> bool:
+        """True if the step waits for another run."""
+        return self.status == "waiting" and self.peer is not None
 
     @property
     def is_suspended(self) -> bool:
@@ -900,6 +942,16 @@ def events_key(run: int, index: int) -> bytes:
 def id_key(run_id: str) -> bytes:
     """Return the key of a run id in the `keys` table."""
     return blake2b(run_id.encode(), digest_size=16).digest()
+
+
+def alias_key(alias: str) -> bytes:
+    """Return the key in `keys` of the run that an alias names. No id has a null byte."""
+    return id_key(f"\0{alias}")
+
+
+def alias_message_key(alias: str, id: str) -> bytes:
+    """Return the key in `keys` of the run, among those with an alias, that has accepted the answer with this id."""
+    return id_key(f"\0{alias}\0{id}")
 
 
 def slot_key(run: int, number: int, slot: int) -> bytes:

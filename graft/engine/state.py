@@ -92,10 +92,22 @@ Section = tuple[int, Callable[[], str | None]]
 """An atomic part of a command: the run to quarantine if it raises, or 0, and a function that returns any rejection."""
 
 _Named = TypeVar("_Named", bound=NamedRecord)
+_Item = TypeVar("_Item")
 
 
 class IllegalTransition(AssertionError):
     """A transition missing from `graft.engine.lifecycle`, which indicates an engine bug."""
+
+
+def _set_membership(index: dict[int, set[_Item]], key: int, item: _Item, *, is_member: bool) -> None:
+    """Add an item to one of the sets of an index, or remove it. The index has no empty sets."""
+    items = index.setdefault(key, set())
+    if is_member:
+        items.add(item)
+        return
+    items.discard(item)
+    if not items:
+        del index[key]
 
 
 class Listeners:
@@ -180,6 +192,9 @@ class State:
         self.default_retry: Retry | None = None
         self.children: dict[ScopeKey, dict[int, None]] = {}  # live steps of a scope
         self.hooks: dict[int, set[int]] = {}  # run -> its live hooks
+        self.aliases: dict[str, int] = {}  # those of live runs
+        self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
+        self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `Peer.no` and `Peer.topic`
         self.attempts: dict[str, dict[StepKey, None]] = {}  # member -> its running steps
         self.blocked: set[StepKey] = set()  # waiting and uncertain steps, for the inbox
         self.timers: list[Timer] = []  # engine time
@@ -434,8 +449,7 @@ class State:
         self.edit(run)
         run.status = target
         run.reason = reason
-        if run.caller:
-            self.index_hook(run)
+        self.index_run(run)
         self.record_event(run.no, 0, NONE, target, reason, run.generation)
 
     def record_event(self, run: int, scope: int, ordinal: int, kind: str, reason: str, number: int) -> None:
@@ -449,15 +463,26 @@ class State:
         self._latest[key] = len(events)
         events.append(HistoryEvent(scope, ordinal, kind, reason, number))
 
-    def index_hook(self, run: Run) -> None:
-        """Update the index of live hooks after a hook's status changed."""
-        live = self.hooks.setdefault(run.caller, set())
-        if run.status not in FINAL:
-            live.add(run.no)
+    def index_run(self, run: Run) -> None:
+        """Update the indexes of live hooks, descendants and aliases after a run's status changed."""
+        is_live = run.status not in FINAL
+        if run.caller:
+            _set_membership(self.hooks, run.caller, run.no, is_member=is_live)
+        if run.origin:
+            _set_membership(self.descendants, run.origin, run.no, is_member=is_live)
+        if run.alias and is_live:
+            self.aliases[run.alias] = run.no
+        elif self.aliases.get(run.alias) == run.no:
+            del self.aliases[run.alias]
+
+    def index_peer(self, step: Step, *, is_live: bool) -> None:
+        """Add a step to `peer_calls`, or remove it."""
+        if step.peer is None:
             return
-        live.discard(run.no)
-        if not live:
-            del self.hooks[run.caller]
+        topics = self.peer_calls.setdefault(step.peer.no, {})
+        _set_membership(topics, step.peer.topic, (step.run, step.scope, step.ordinal), is_member=is_live)
+        if not topics:
+            del self.peer_calls[step.peer.no]
 
     def call_hook(self, event: str, run: Run, step: Step | None = None) -> None:
         """Queue the flow's hook for `event`, if it has one."""
@@ -676,6 +701,9 @@ class State:
         self.use_config()
         self.children, self.attempts = {key: {} for key in self.scopes}, {}
         self.timers, self.wakes, self.hooks = [], [], {}
+        self.aliases = {}
+        self.descendants = {}
+        self.peer_calls = {}
         self.blocked = {key for key, step in self.steps.items() if step.status in BLOCKED}
         self.zones = {member.id: member.zone for member in self.members.values()}
         for member in self.members.values():
@@ -688,8 +716,7 @@ class State:
         for run in self.runs.values():
             if run.keys and run.status not in FINAL:
                 self._reindex_run(run)
-            if run.caller:
-                self.index_hook(run)
+            self.index_run(run)
         for step in self.steps.values():
             if step.status not in FINAL:
                 self._reindex_step(step)
@@ -714,6 +741,7 @@ class State:
     def _reindex_step(self, step: Step) -> None:
         key = (step.run, step.scope, step.ordinal)
         self.children[step.run, step.scope][step.ordinal] = None
+        self.index_peer(step, is_live=True)
         if step.member:
             self.attempts.setdefault(step.member, {})[key] = None
             line = self.line_of(step)

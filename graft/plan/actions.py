@@ -278,6 +278,41 @@ class GroupAction(Action):
         return self.block
 
 
+PeerOperation = Literal["start", "run", "signal", "request", "find", "result", "state", "cancel", "close"]
+
+
+@frozen
+class PeerAction(Action):
+    """An operation of an async flow on another run (`graft.plan.peers`). A flow file cannot declare one.
+
+    To start a run, it has the encoded `plan` of a flow object, or the name of a deployed `flow`. A flow of an app has a
+    `plan` and its app's `base`, which apply unless the app's current release has that flow. Any other `plan` runs with
+    the base of its starter. `retention` is the flow's `RunRetention`, if it declares one.
+    """
+
+    kind = "peer"
+    since = 13
+    shown = (("operation", "operation"),)
+    outline = "pill"
+    color = "#7c5cc4"
+
+    operation: PeerOperation
+    with_: Tree = ("dict",)
+    plan: str = ""
+    flow: str = ""
+    base: str = ""
+    retention: tuple[int, int] | None = None
+    signal: str = ""  # the signal of its own run that it closes
+
+    @property
+    def starts(self) -> bool:
+        """True if the operation starts its peer, unless that exists."""
+        return bool(self.plan or self.flow)
+
+    def summary(self) -> str:
+        return f"{self.operation} {self.flow or self.signal}".rstrip()
+
+
 ACTIONS: Final[dict[str, type[Action]]] = {
     action.kind: action
     for action in (
@@ -295,10 +330,14 @@ ACTIONS: Final[dict[str, type[Action]]] = {
         FailAction,
     )
 }
-"""All actions by kind, in documentation order."""
+"""The actions of flow files by kind, in documentation order."""
+
+ALL_ACTIONS: Final[dict[str, type[Action]]] = ACTIONS | {PeerAction.kind: PeerAction}
+"""The actions of all steps by kind."""
 
 _EVALUATED: Final = {
-    action: tuple(field.name for field in fields(action) if "Tree" in str(field.type)) for action in ACTIONS.values()
+    action: tuple(field.name for field in fields(action) if "Tree" in str(field.type))
+    for action in ALL_ACTIONS.values()
 }
 
 KINDS: Final[tuple[str, ...]] = tuple(ACTIONS)

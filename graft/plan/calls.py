@@ -36,7 +36,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from graft.errors import UsageError
-from graft.plan.actions import PythonAction
+from graft.plan.actions import PeerAction, PythonAction
 from graft.plan.records import Block, ErrorRecord, Node
 
 ASYNC_FLOWS_SINCE: Final = 12
@@ -142,9 +142,9 @@ def is_async(block: Block) -> bool:
 def is_irrevocable(node: Node) -> bool:
     """Return whether a flow gets the result of a call that succeeds although it was cancelled.
 
-    Otherwise the flow could repeat a `once` effect, which a sub-flow may contain too.
+    Otherwise the flow could repeat a `once` effect, which a sub-flow may contain too, or lose a run that it started.
     """
-    return node.effect == "once" or node.action.is_scope
+    return node.effect == "once" or node.action.is_scope or type(node.action) is PeerAction
 
 
 def invalid_request_name(name: object) -> UsageError:

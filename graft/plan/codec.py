@@ -19,7 +19,7 @@ import attrs
 import msgspec
 
 from graft.errors import PlanError, PlanFormatUnknown
-from graft.plan.actions import ACTIONS, Action, ExecAction, PythonAction, RunAction
+from graft.plan.actions import ALL_ACTIONS, Action, ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
@@ -335,7 +335,7 @@ def _node(document: dict[str, Any]) -> Node:
     node: Node = _make(
         Node,
         document,
-        action=_make(ACTIONS[action["kind"]], action, **inside),
+        action=_make(ALL_ACTIONS[action["kind"]], action, **inside),
         for_each=_optional(ForEach, document["for_each"]),
         retry=_optional(Retry, document["retry"]),
         repeat=_optional(Repeat, document.get("repeat")),

@@ -6,16 +6,15 @@ from typing import Any
 
 import msgspec
 
-from graft.engine.driver.state.answers import check_data, check_may_answer, check_signal, form_answer
+from graft.engine.driver.state.answers import check_data, check_may_answer, encode_payload, form_answer
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run
 from graft.errors import RunConflict, UsageError, unknown_step
 from graft.ids import StepKey
-from graft.plan import Plan
 from graft.plan.actions import WaitAction
-from graft.plan.calls import MAX_REQUEST_ID, REQUEST_NAME, REQUEST_PREFIX, invalid_request_name, is_async
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.tags import escape_input
 from graft.statuses import FINAL
 
@@ -31,31 +30,6 @@ class WaitAnswer(msgspec.Struct, frozen=True):
     value: bytes | None
     signal: str = ""
     id: str = ""
-
-
-def signal_name(plan: Plan, name: str, data: Any, *, is_request: bool) -> str:
-    """Return the name under which the engine delivers a signal or a request. Raises UsageError."""
-    if not is_request:
-        if name.startswith(REQUEST_PREFIX):
-            raise UsageError(f"the name of a signal cannot start with `{REQUEST_PREFIX}`", hint="send a request")
-        check_signal(plan, name, data)
-        return name
-    if not REQUEST_NAME.fullmatch(name):
-        raise invalid_request_name(name)
-    if not any(map(is_async, plan.blocks)):
-        raise UsageError(f"the flow {plan.name} takes no requests", hint="only an async flow can reply; send a signal")
-    return REQUEST_PREFIX + name
-
-
-def request_id(id: str) -> str:
-    """Return the id under which the engine deduplicates a request. Raises UsageError."""
-    if len(id) > MAX_REQUEST_ID or not id.isprintable():
-        raise UsageError(f"the id of a request must have at most {MAX_REQUEST_ID} printable characters")
-    return REQUEST_PREFIX + id
-
-
-def encode_payload(data: Any) -> bytes:
-    return msgspec.json.encode(escape_input(data))
 
 
 class AnswerValidator:

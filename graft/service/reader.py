@@ -16,7 +16,7 @@ from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedV
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
-from graft.engine.effects import STATE_TOPIC, STREAM_TOPIC
+from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
 from graft.service.confinement import localize

@@ -40,10 +40,12 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.environment import Capacity
 from graft.engine.driver.host import Host
+from graft.engine.driver.state.answers import encode_payload, request_id, signal_name
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_of
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.paths import split_item
 from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.repeated_starts import has_params
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
 from graft.engine.engine import request_digest
@@ -65,7 +67,7 @@ from graft.plan.placement import external_executors
 from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import has_validators, without_validators
-from graft.service.answers import AnswerValidator, WaitAnswer, encode_payload, request_id, signal_name
+from graft.service.answers import AnswerValidator, WaitAnswer
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
@@ -259,11 +261,7 @@ class Runs(RunReader):
         existing = split_app_base(run.base)
         if existing is None or existing.app != requested.app or run.name != start.plan.stored_name:
             return False
-        new = _encoded_params(command.params)
-        # A param that was added after the run started has its default there.
-        defaults = {param.name: _canonical(param.default) for param in start.plan.root.params if param.default}
-        old = defaults | _encoded_params(self._view.params(run.no, 0) or b"{}")
-        return all(new[name] == old.get(name) for name in named)
+        return has_params(self._view.params(run.no, 0), start.plan, command.params, named)
 
     def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
         name = signal_name(plan, message.name, message.data, is_request=message.is_request)
@@ -806,22 +804,6 @@ class Runs(RunReader):
         if rejection is not None and not took_effect:
             code = _rejection_code(rejection)
             raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`", code=code)
-
-
-def _encoded_params(data: bytes) -> dict[str, bytes]:
-    """Return the canonical JSON of each param in a stored object."""
-    params = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
-    return {name: _canonical(value) for name, value in params.items()}
-
-
-def _canonical(text: str | msgspec.Raw) -> bytes:
-    """Return JSON with sorted keys, in which `4.0` is `4`. Callers differ in how they write a whole `float`."""
-
-    def read_float(digits: str) -> float:
-        number = float(digits)
-        return int(number) if number.is_integer() else number
-
-    return msgspec.json.encode(msgspec.json.Decoder(float_hook=read_float).decode(text), order="sorted")
 
 
 def _rejection_code(rejection: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from graft.plan.actions import ACTIONS, Outline
+from graft.plan.actions import ALL_ACTIONS, Outline
 from graft_dsl.graphs.model import Box, Graph, Subgraph
 
 _STYLES = {
@@ -56,7 +56,7 @@ def _title(box: Box) -> str:
 def _attributes(box: Box) -> str:
     fill, line = box.colors
     parts = [f"label={_quoted(box.title + chr(10) + box.caption)}", f'fillcolor="{fill}"', f'color="{line}"']
-    if shape := _SHAPES[ACTIONS[box.kind].outline]:
+    if shape := _SHAPES[ALL_ACTIONS[box.kind].outline]:
         parts.append(f"shape={shape}")
     if box.mapped:
         parts.append("peripheries=2")

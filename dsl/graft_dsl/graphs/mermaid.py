@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from graft.plan.actions import ACTIONS, Outline
+from graft.plan.actions import ALL_ACTIONS, Outline
 from graft_dsl.graphs.model import COLORS, Box, Graph, Subgraph
 
 _SHAPES: dict[Outline, tuple[str, str]] = {
@@ -41,7 +41,7 @@ def _subgraph(subgraph: Subgraph, indent: str, ids: dict[str, str]) -> Iterator[
     for box in subgraph.boxes:
         name = ids[box.path] = f"n{len(ids)}"
         if box.inner is None:
-            opening, closing = _SHAPES[ACTIONS[box.kind].outline]
+            opening, closing = _SHAPES[ALL_ACTIONS[box.kind].outline]
             if box.mapped and opening == "[":
                 opening, closing = "[[", "]]"
             yield f"{indent}{name}{opening}{_label(box.title, box.caption)}{closing}"

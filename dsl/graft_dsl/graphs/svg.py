@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from xml.sax.saxutils import escape
 
-from graft.plan.actions import ACTIONS
+from graft.plan.actions import ALL_ACTIONS
 from graft_dsl.graphs.layout import HEADER, PAD, Arrow, Drawing, Point, Vertex, lay_out
 from graft_dsl.graphs.model import Box, Graph
 from graft_dsl.graphs.text import SYMBOLS
@@ -129,7 +129,7 @@ def _box(vertex: Vertex, x: float, y: float) -> Iterator[str]:
     if box.mapped:
         yield _rect(left + 4, top + 4, vertex, fill, line, 'opacity="0.55"')
     yield _rect(left, top, vertex, fill, line, 'stroke-dasharray="4 3"' if box.status == "skipped" else "")
-    bar = ACTIONS[box.kind].color
+    bar = ALL_ACTIONS[box.kind].color
     bar_height = vertex.height - 16
     yield f'<rect x="{left + 5:.1f}" y="{top + 8:.1f}" width="3.5" height="{bar_height:.1f}" rx="1.75" fill="{bar}"/>'
     yield f'<text class="t" x="{left + 17:.1f}" y="{top + 20:.1f}">{_text(_truncate(box.title, MAX_TITLE))}</text>'

@@ -33,7 +33,7 @@ from graft.errors import AbsentValue, PlanError
 from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Block, Node, Plan, encode
-from graft.plan.actions import PythonAction
+from graft.plan.actions import PeerAction, PythonAction
 from graft.plan.added_nodes import InvalidAddition
 from graft.plan.apps import split_app_base
 from graft.plan.calls import (
@@ -58,6 +58,8 @@ from graft.plan.calls import (
     is_irrevocable,
     published_size,
 )
+from graft.plan.codec import needed_version
+from graft.plan.peers import PEERS_SINCE
 from graft.plan.placement import with_executor
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.references import decode_and_validate
@@ -179,7 +181,7 @@ class JournalReader:
         if entry.status != "succeeded":
             if step.error is not None:
                 entry.error = self._values.paths.resolve_error(scope.run, step.error)
-            entry.value = self._exception(step)
+            entry.value = self._exception(step, self._values.paths.node(scope, step.ordinal))
             if entry.value is not None:
                 entry.converted = self._converted(entry.ordinal)
             entry.reason = step.reason
@@ -215,23 +217,12 @@ class JournalReader:
             tables.append(decode_stored(data or b"{}"))
         return tables
 
-    def _exception(self, step: Step) -> Any:
-        """Return the stored exception of a failed task, or of the step that has failed a sub-flow, or None."""
-        if step.error is None:
-            return None
-        error = step.error.representative()
-        if not error.type.startswith("python."):
-            return None
-
-        key: StepKey | None = (step.run, step.scope, step.ordinal)
-        if step.child != NONE:
-            key = self._values.paths.resolve(step.run, error.node)
-        if key is None:
-            return None
-        data = self._view.get("values", value_key(*key, RAISED))
-        if data is None:
-            return None
-        return decode_stored(data)
+    def _exception(self, step: Step, node: Node) -> Any:
+        """Return the stored exception of a task or a sub-flow, the `PeerFailure` of a call of a peer, or None."""
+        key = step.run, step.scope, step.ordinal
+        if isinstance(node.action, PeerAction):
+            return decode_stored(self._view.get("values", value_key(*key, RAISED)) or b"{}") if step.error else None
+        return self._values.raised(step.run, step.error, key if step.child == NONE else None)
 
 
 class ActivationLookup(Lookup):
@@ -352,6 +343,11 @@ class Activations:
 
     def _template(self, scope: Scope, data: msgspec.Raw) -> msgspec.Raw:
         """Validate a template, and return it with the settings of its flow and run."""
+        if self._values.rules < 10 and needed_version(decode_and_validate(bytes(data))) >= PEERS_SINCE:
+            raise InvalidAddition(
+                f"this step needs cluster version {PEERS_SINCE}\n"
+                "upgrade every member, run `graft member finalize-upgrade`, and then retry the run"
+            )
         if self._depth(scope) >= MAX_DEPTH:
             raise InvalidAddition(
                 f"flows await each other on more than {MAX_DEPTH} levels\nrecurse in a plain `async def`"
@@ -390,17 +386,42 @@ def _place_template(data: bytes, flow: str, directory: str, namespace: str, exec
     if len(root.nodes) != 1 or root.finals or plan.hooks or root.nodes[0].layers or is_function(root.nodes[0]):
         raise ValueError("a template must have one plain node")
 
+    node = root.nodes[0]
+    if isinstance(node.action, PeerAction):
+        action = _place_started_plan(node.action, directory, namespace, executor)
+        root = evolve(root, nodes=(Node(node.name, action),))
     blocks = [evolve(root, name=flow, directory=directory)]
     for block in others:
         blocks.append(_nest_block(block, directory))
     plan = Plan(flow, tuple(blocks), namespace=namespace)
     plan = with_executor(plan, executor)
+    return _encode_valid(plan)
+
+
+def _place_started_plan(action: PeerAction, directory: str, namespace: str, executor: str) -> PeerAction:
+    """Validate the plan that a call starts, and give it the settings of the flow and the run that start it."""
+    if action.base and split_app_base(action.base) is None:
+        raise ValueError("a started flow can have only the base of an app")
+    if not action.plan:
+        return action
+    plan = evolve(decode_and_validate(action.plan.encode()), namespace=namespace)
+    if not action.base:
+        blocks = tuple(evolve(block, directory=_nest_directory(block, directory)) for block in plan.blocks)
+        plan = with_executor(evolve(plan, blocks=blocks), executor)
+    return evolve(action, plan=_encode_valid(plan).decode())
+
+
+def _encode_valid(plan: Plan) -> bytes:
     try:
         plan_graph(plan, "")
     except Exception as error:
         # User code may have corrupted the sending process. Whatever fails here would fail in every member's engine.
         raise ValueError(f"a template is not a valid graph: {error!r}") from None
     return encode(plan)
+
+
+def _nest_directory(block: Block, directory: str) -> str:
+    return "/".join(part for part in (directory, block.directory) if part)
 
 
 def _nest_block(block: Block, directory: str) -> Block:
@@ -411,5 +432,4 @@ def _nest_block(block: Block, directory: str) -> Block:
             nodes.append(evolve(node, action=evolve(node.action, role="nested")))
         else:
             nodes.append(node)
-    parts = [part for part in (directory, block.directory) if part]
-    return evolve(block, nodes=tuple(nodes), directory="/".join(parts))
+    return evolve(block, nodes=tuple(nodes), directory=_nest_directory(block, directory))

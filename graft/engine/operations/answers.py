@@ -32,6 +32,7 @@ from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
 from graft.engine.operations import interaction, key_choice
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
+from graft.engine.registries import aliases
 from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
@@ -44,6 +45,7 @@ MAX_BUFFERED: Final = 1000  # buffered answers per run
 MAX_REASON: Final = 400  # characters that describe a signal that was set aside
 NOT_WAITING: Final = "the step does not wait for an answer any more"
 TOO_LATE: Final = "the answer came too late: the step has timed out"
+CLOSED: Final = "its flow has closed that signal"
 TOO_MANY: Final = f"{MAX_BUFFERED} answers are kept for it already, and nothing has taken them"
 
 
@@ -287,6 +289,8 @@ def offer(s: State, run: Run) -> None:
 def accept(s: State, run: Run, command: AnswerWait) -> str | None:
     """Deliver or buffer an answer, or return the reason for rejecting it."""
     to = command.signal or _address(command.scope, command.ordinal)
+    if is_closed(run, to):
+        return CLOSED
     payload = b"null" if command.value is None else command.value
     number = digest(command.id.encode())
     answer = BufferedAnswer(to, number, 0 if command.value is None else digest(payload), command.note)
@@ -305,11 +309,18 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
             s.record_event(run.no, command.scope, command.ordinal, "answered", answer.why, 0)
     s.write_value(run.no, number >> 32, number & NONE, ANSWER, payload)
     s.claim_id(answer_key(run.no, number), run.generation)
+    if command.signal:
+        aliases.record_message(s, run, command.id, number)
     if to.startswith(REQUEST_PREFIX):
         interaction.record_request(s, run, to, command.id)
     if step is not None:
         _deliver(s, step, answer)
     return None
+
+
+def is_closed(run: Run, signal: str) -> bool:
+    """Return whether a run's flow has closed a signal."""
+    return any(closed.name == signal for closed in run.closed_signals)
 
 
 def waiting_step(s: State, command: AnswerWait) -> Step | None:

@@ -4,8 +4,8 @@ All three are rows of the `values` table, which the engine writes and never read
 
 A request is a signal whose name starts with `REQUEST_PREFIX`, so `graft.engine.operations.answers` buffers, orders and
 deduplicates it. The engine does not track which requests await a reply. It records the wait that received each, from
-which a reader can tell whether a reply may still come (`graft.service.queries.interaction`). That stays true across
-retries and restarts, with no list that a flow could let grow.
+which a reader can tell whether a reply may still come (`graft.engine.driver.state.interaction_reader`).
+That stays true across retries and restarts, with no list that a flow could let grow.
 
 A stream row holds a batch of one attempt's chunks, or a reset, under the offset of its last item. Requests, replies
 and chunks from before a restart expire (`graft.engine.operations.expiry`).
@@ -18,8 +18,21 @@ from typing import Final
 import msgspec
 
 from graft.engine.commands import AppendChunks, ChunkBatch
-from graft.engine.effects import STATE_TOPIC, STREAM_TOPIC, Announced
-from graft.engine.records import CHUNKS, PUBLISHED, RECEIVER, REPLY, REQUEST, Run, Step, digest, series_key, slot_key
+from graft.engine.effects import Announced
+from graft.engine.records import (
+    CHUNKS,
+    PUBLISHED,
+    RECEIVER,
+    REPLY,
+    REQUEST,
+    STATE_TOPIC,
+    STREAM_TOPIC,
+    Run,
+    Step,
+    digest,
+    series_key,
+    slot_key,
+)
 from graft.engine.state import State
 from graft.plan.calls import Activation
 

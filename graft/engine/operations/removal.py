@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
 from graft.engine.effects import RunRemoved
-from graft.engine.records import ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
+from graft.engine.records import ALIASED, ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
+from graft.engine.registries import aliases
 from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler import pools
 from graft.engine.state import State
@@ -18,14 +19,14 @@ from graft.statuses import FINAL
 
 
 def remove(s: State, command: RemoveRuns) -> list[int]:
-    """Remove runs and return their numbers. Skip runs whose params and outputs a hook or trigger still needs."""
+    """Remove runs and return their numbers. Skip those that a hook, a trigger or a waiting run still needs."""
     removed: list[int] = []
     pinned = pinned_runs(s)
     for no, generation in command.runs:
         run = s.runs.get(no)
         if run is None or run.status not in FINAL:
             continue
-        if run.generation == generation and no not in s.hooks and no not in pinned:
+        if run.generation == generation and no not in s.hooks and no not in pinned and no not in s.peer_calls:
             _remove(s, run)
             removed.append(no)
         else:
@@ -38,6 +39,7 @@ def _remove(s: State, run: Run) -> None:
     key = id_key(run.id)
     s.write("keys", key, None)
     s.write("live", run_key(run.no), REMOVED)
+    aliases.release(s, run)
     s.delete(run)
     s.evict_run(run.no)
     s.effects.append(RunRemoved(run.no, run.id, (run.plan, *run.previous_plans)))
@@ -52,6 +54,8 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
         s.delete_row(table, key, value)
         if table == "values" and key[-1] in (ANSWER, QUESTION, ANOMALY):
             s.write("keys", key, None)
+        elif table == "values" and key[-1] == ALIASED:
+            s.write("keys", value, None)
     if len(rows) >= command.limit:
         return False
     s.write("live", run_key(command.run), None)

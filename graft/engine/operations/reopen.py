@@ -15,6 +15,7 @@ from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompa
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
 from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
+from graft.engine.registries import aliases
 from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import run_owner
@@ -78,6 +79,7 @@ def next_generation(
     s.move_run(run, "reopen", note)
     s.write("live", run_key(run.no), b"")
     fairness.join(s, run)
+    aliases.take(s, run)
     run.schedule_lock = run.schedule_lock and "has"
     for key in run.keys:
         s.keys.hold(key, run_owner(run.no))

@@ -13,7 +13,7 @@ from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
 from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
-from graft.engine.registries import quotas
+from graft.engine.registries import aliases, quotas
 from graft.engine.scheduler import concurrency, fairness
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
@@ -117,8 +117,8 @@ def stop(s: State, run: Run, reason: str) -> None:
 
 
 def check_reopen(s: State, run: Run) -> str | None:
-    """Return a rejection reason if retrying a finished run exceeds a quota or needs a key that is held."""
-    if rejection := quotas.check_start(s, run.name):
+    """Return a rejection reason if retrying a finished run exceeds a quota, or needs a key or alias that is held."""
+    if rejection := quotas.check_start(s, run.name) or aliases.check_reopen(s, run):
         return rejection
     owners = [(key, run_owner(run.no)) for key in run.keys]
     owners += [

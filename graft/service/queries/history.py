@@ -39,6 +39,7 @@ from graft.engine.driver.state.cached_results import (
     results_to_compare,
 )
 from graft.engine.driver.state.hooks import lookup_of
+from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.undo_inputs import UndoInputs
@@ -57,7 +58,6 @@ from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredI
 from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
 from graft.service.queries.inputs import evaluate_inputs
-from graft.service.queries.interaction import InteractionReader
 from graft.service.queries.run_index import CandidatePage
 from graft.service.queries.run_views import (
     MAX_HOOKS,

@@ -23,9 +23,9 @@ import httpx2
 import trio
 
 from graft.expressions import free_vars
+from graft.ids import KEYED_METHODS, header_key
 from graft.plan import Tree
 from graft.plan.actions import HttpAction
-from graft.plan.idempotency import KEYED_METHODS, header_key
 from graft.platform.files import SHORTAGE_ERRNOS
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import StepFailure

@@ -13,8 +13,15 @@ from graft.engine.records import Step
 from graft.errors import Denied, InvalidParams, UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX, ReceivedSignal, is_async
-from graft.plan.tags import for_validation
+from graft.plan.calls import (
+    MAX_REQUEST_ID,
+    REQUEST_NAME,
+    REQUEST_PREFIX,
+    ReceivedSignal,
+    invalid_request_name,
+    is_async,
+)
+from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
 
 MAX_QUESTION: Final = 4000  # characters
@@ -80,6 +87,31 @@ def _timestamp(wall: int) -> str:
 
 
 # Signals
+
+
+def signal_name(plan: Plan, name: str, data: Any, *, is_request: bool) -> str:
+    """Return the name under which the engine delivers a signal or a request. Raises UsageError."""
+    if not is_request:
+        if name.startswith(REQUEST_PREFIX):
+            raise UsageError(f"the name of a signal cannot start with `{REQUEST_PREFIX}`", hint="send a request")
+        check_signal(plan, name, data)
+        return name
+    if not REQUEST_NAME.fullmatch(name):
+        raise invalid_request_name(name)
+    if not any(map(is_async, plan.blocks)):
+        raise UsageError(f"the flow {plan.name} takes no requests", hint="only an async flow can reply; send a signal")
+    return REQUEST_PREFIX + name
+
+
+def request_id(id: str) -> str:
+    """Return the id under which the engine deduplicates a request. Raises UsageError."""
+    if len(id) > MAX_REQUEST_ID or not id.isprintable():
+        raise UsageError(f"the id of a request must have at most {MAX_REQUEST_ID} printable characters")
+    return REQUEST_PREFIX + id
+
+
+def encode_payload(data: Any) -> bytes:
+    return msgspec.json.encode(escape_input(data))
 
 
 def check_signal(plan: Plan, name: str, value: Any) -> None:

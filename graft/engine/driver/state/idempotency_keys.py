@@ -20,10 +20,9 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import UNDO, Run
 from graft.errors import StoreCorrupt
-from graft.ids import StepKey
+from graft.ids import KEYED_METHODS, StepKey, header_key
 from graft.plan import Node
 from graft.plan.actions import HttpAction
-from graft.plan.idempotency import KEYED_METHODS, header_key
 from graft.plan.undo_blocks import undone_path
 
 CACHED_RUNS = 256

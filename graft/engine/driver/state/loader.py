@@ -10,7 +10,7 @@ from graft.engine import Applied, Engine
 from graft.engine.commands import Command
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.engine import HASH_KEY
-from graft.engine.records import RESULTS, run_key
+from graft.engine.records import RESULTS, alias_key, run_key
 from graft.interfaces import Reader
 
 MAX_RANGE: Final = 1000  # runs
@@ -96,6 +96,8 @@ class Loader:
         self._view.stage(self._engine.drain())
         if (data := self._view.get("runs", run_key(run))) is not None:
             self._engine.load([("runs", data)])
+        if (record := self._engine.state.runs.get(run)) is not None and record.alias:
+            self._load_id(alias_key(record.alias))
 
     def _load_rows(self, key: tuple[int, int]) -> None:
         self._view.stage(self._engine.drain())

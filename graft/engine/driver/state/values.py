@@ -23,8 +23,9 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.journal import Journal
-from graft.engine.records import NONE, UNDO_INPUTS, Run, Scope, Step, value_key
+from graft.engine.records import NONE, RAISED, UNDO_INPUTS, Run, Scope, Step, value_key
 from graft.errors import AbsentValue
+from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Block, ErrorRecord, Node, Param
 from graft.plan.calls import ARGUMENTS
@@ -207,6 +208,14 @@ class Values:
     def error(self, run: int, error: ErrorRecord | None) -> dict[str, Any] | None:
         """Convert an error to the table that expressions see."""
         return None if error is None else _error_table(self.paths.resolve_error(run, error))
+
+    def raised(self, run: int, error: ErrorRecord | None, step: StepKey | None = None) -> Any:
+        """Return the stored exception behind an error, or None. By default, `step` is the one that the error names."""
+        if error is None or not (error := error.representative()).type.startswith("python."):
+            return None
+        key = step or self.paths.resolve(run, error.node)
+        data = None if key is None else self._view.get("values", value_key(*key, RAISED))
+        return None if data is None else decode_stored(data)
 
     def attempts(self, step: Step) -> int:
         """Return the number of a step's attempts, or of a loop's started iterations."""

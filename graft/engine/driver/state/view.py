@@ -39,6 +39,8 @@ from graft.engine.records import (
     Step,
     Token,
     Trigger,
+    alias_key,
+    alias_message_key,
     answer_key,
     decode_record,
     events_key,
@@ -230,8 +232,18 @@ class StateView:
         return run
 
     def run_no(self, run_id: str) -> int | None:
-        data = self.get("keys", id_key(run_id))
+        return self._number_at(id_key(run_id))
+
+    def _number_at(self, key: bytes) -> int | None:
+        data = self.get("keys", key)
         return None if data is None else int.from_bytes(data, "big")
+
+    def run_by_alias(self, alias: str, answer_id: str = "") -> Run | None:
+        """Return the run that a stored alias names, or an earlier one with it that has accepted this answer."""
+        for key in (alias_message_key(alias, answer_id), alias_key(alias)):
+            if (no := self._number_at(key)) is not None and (run := self.run(no)) is not None:
+                return run
+        return None
 
     def log_chunks(self, run: int) -> list[bytes]:
         """Return the records of a run's archived logs, oldest first."""
