@@ -11,21 +11,53 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from attrs import frozen
 
 from graft.api.starts import Message
 from graft.app.current_namespace import current_namespace
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
+from graft.plan.peers import ALIAS_PREFIX
 from graft.values.json_data import to_json
-from graft_dsl.python.recording import recording
+from graft_dsl.python.recording import in_async_flow, recording
+from graft_dsl.python.runtime import get_runtime
 
 Data = str | os.PathLike[str] | None
 Server = str | Sequence[str] | None
 
 
+@frozen
+class RunName:
+    """The id or the alias that a caller has given for a run. At most one is set."""
+
+    id: str | None = None
+    alias: str | None = None
+
+    def address(self) -> str:
+        """Return the name by which the service finds the run. Raises TypeError if there is none."""
+        if self.alias is not None:
+            return ALIAS_PREFIX + self.alias
+        if self.id is None:
+            raise TypeError("pass the `id` or the `alias` of the run")
+        return self.id
+
+
+def run_name(id: object, alias: object) -> RunName:
+    """Combine the arguments `id` and `alias`, which may be numbers or UUIDs. Raises UsageError if both are given."""
+    if id is not None and alias is not None:
+        hint = "an `id` names one run forever, and an `alias` the newest of several"
+        raise UsageError("`id` and `alias` are mutually exclusive", hint=hint)
+    return RunName(None if id is None else str(id), None if alias is None else str(alias))
+
+
 def check_caller() -> None:
     """Raise UsageError if Graft itself is executing the calling code, so that a run would start more runs."""
+    if in_async_flow():
+        get_runtime().refuse(
+            "a flow function cannot use the blocking functions of the library, or resume runs",
+            "await `graft.astart`, `arun`, `aget_run`, `asignal_with_start` or `arequest_with_start`",
+        )
     if recording.get() is not None:
         raise UsageError("a flow function cannot start a run", hint="call the other flow directly, as a sub-flow")
     for frame, _ in traceback.walk_stack(sys._getframe()):

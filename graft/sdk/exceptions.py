@@ -55,22 +55,47 @@ class RunBlocked(GraftError):
         self.run_id, self.step = item.run_id, item.path
 
 
-def failure_of(run: RunView) -> RunFailed:
-    """Return the exception for a run that finished unsuccessfully."""
-    from graft.api.json_records import walk_steps
+def run_failure(
+    run_id: str,
+    flow: str,
+    status: str,
+    reason: str,
+    error: ErrorRecord | None,
+    cause: BaseException | None = None,
+    *,
+    skipped_cleanup: bool = False,
+) -> RunFailed:
+    """Return the exception for a run that finished unsuccessfully.
 
-    errors = () if run.error is None else tuple(run.error.leaves())
-    listed = [part for error in errors[:MAX_LISTED] for part in dict.fromkeys((error, next(error.origins())))]
-    lines = [f"{error.node or run.name}: {error.title} ({error.type})\n{error.detail}".rstrip() for error in listed]
+    Args:
+        flow: The name of the run's flow.
+        cause: The exception that failed the run, if it has been restored.
+        skipped_cleanup: True if an async flow was cancelled without running its `except` and `finally` blocks.
+    """
+    errors = () if error is None else tuple(error.leaves())
+    listed = [part for leaf in errors[:MAX_LISTED] for part in dict.fromkeys((leaf, next(leaf.origins())))]
+    lines = [f"{part.node or flow}: {part.title} ({part.type})\n{part.detail}".rstrip() for part in listed]
     if len(errors) > MAX_LISTED:
         lines.append(f"and {len(errors) - MAX_LISTED} more")
-    message = f"run {run.run_id} {run.status.replace('_', ' ')}: " + ("\n".join(lines) or run.reason)
-    hint = f"`graft.get_run({run.run_id!r}, flow).retry()` reruns the steps that did not succeed"
-    if run.status == "cancelled" and any(step.reason.endswith(NO_CLEANUP) for step in walk_steps(run.steps)):
+    message = f"run {run_id} {status.replace('_', ' ')}: " + ("\n".join(lines) or reason)
+    hint = f"`graft.get_run({run_id!r}, flow).retry()` reruns the steps that did not succeed"
+    if skipped_cleanup:
         message += f"; {NO_CLEANUP}"
         hint = "undos are not affected, but whatever its `except` and `finally` blocks would have done is left to you"
-    cls = RunCancelled if run.status == "cancelled" else RunFailed
-    return cls(message, run_id=run.run_id, status=run.status, errors=errors, hint=hint)
+    cls = RunCancelled if status == "cancelled" else RunFailed
+    failure = cls(message, run_id=run_id, status=status, errors=errors, hint=hint)
+    if cause is not None:
+        failure.__cause__ = cause
+    return failure
+
+
+def failure_of(run: RunView) -> RunFailed:
+    """Return `run_failure` for the view of a run, without a cause."""
+    from graft.api.json_records import walk_steps
+
+    is_cancelled = run.status == "cancelled"
+    skipped_cleanup = is_cancelled and any(step.reason.endswith(NO_CLEANUP) for step in walk_steps(run.steps))
+    return run_failure(run.run_id, run.name, run.status, run.reason, run.error, skipped_cleanup=skipped_cleanup)
 
 
 keep_released_names(__name__)

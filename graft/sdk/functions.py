@@ -26,7 +26,7 @@ from graft.sdk.apps import (
     locate_app_file,
     search_locations,
 )
-from graft.sdk.arguments import Data, Server, check_caller, check_timeout, message_of
+from graft.sdk.arguments import Data, RunName, Server, check_caller, check_timeout, message_of, run_name
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.handles import AsyncRun, Run
@@ -35,6 +35,7 @@ from graft.sdk.messages import Program
 from graft.sdk.params import prepare_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft_dsl.python.recording import in_async_flow
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
@@ -53,6 +54,7 @@ class _Placement(TypedDict, total=False):
 
 class _Options(_Placement, total=False):
     id: str | None
+    alias: str | None
 
 
 @overload
@@ -64,6 +66,7 @@ def run(
     params: Params = None,
     *,
     id: str | None = None,
+    alias: str | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
@@ -95,7 +98,9 @@ def run(
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    return complete(_run(BLOCKING, flow, params, id, LocationArguments(data, server, namespace), executor))
+    return complete(
+        _run(BLOCKING, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor)
+    )
 
 
 @overload
@@ -107,13 +112,22 @@ async def arun(
     params: Params = None,
     *,
     id: str | None = None,
+    alias: str | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
-    return await _run(EVENT_LOOP, flow, params, id, LocationArguments(data, server, namespace), executor)
+    if in_async_flow():
+        from graft.async_flows.peers import api
+
+        return await api.arun(
+            flow, params, id=id, alias=alias, data=data, server=server, executor=executor, namespace=namespace
+        )
+    return await _run(
+        EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
+    )
 
 
 @overload
@@ -125,13 +139,18 @@ def start(
     params: Params = None,
     *,
     id: str | None = None,
+    alias: str | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
 ) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    return Run(complete(_start(BLOCKING, flow, params, id, LocationArguments(data, server, namespace), executor)))
+    return Run(
+        complete(
+            _start(BLOCKING, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor)
+        )
+    )
 
 
 @overload
@@ -143,13 +162,22 @@ async def astart(
     params: Params = None,
     *,
     id: str | None = None,
+    alias: str | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio."""
-    return await _start(EVENT_LOOP, flow, params, id, LocationArguments(data, server, namespace), executor)
+    if in_async_flow():
+        from graft.async_flows.peers import api
+
+        return await api.astart(
+            flow, params, id=id, alias=alias, data=data, server=server, executor=executor, namespace=namespace
+        )
+    return await _start(
+        EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
+    )
 
 
 def signal_with_start(
@@ -158,7 +186,8 @@ def signal_with_start(
     payload: Any = None,
     /,
     *,
-    id: str,
+    id: str | None = None,
+    alias: str | None = None,
     params: Params = None,
     signal_id: str | None = None,
     **options: Unpack[_Placement],
@@ -178,7 +207,7 @@ def signal_with_start(
         RunConflict: If the run has finished, belongs to another flow, or has different params.
     """
     message = message_of(name, payload, signal_id, is_request=False)
-    return Run(complete(_deliver(BLOCKING, flow, params, id, message, **options)))
+    return Run(complete(_deliver(BLOCKING, flow, params, run_name(id, alias), message, **options)))
 
 
 async def asignal_with_start(
@@ -187,26 +216,65 @@ async def asignal_with_start(
     payload: Any = None,
     /,
     *,
-    id: str,
+    id: str | None = None,
+    alias: str | None = None,
     params: Params = None,
     signal_id: str | None = None,
     **options: Unpack[_Placement],
 ) -> AsyncRun:
-    """Send a signal like `signal_with_start`, under asyncio or Trio."""
+    """Send a signal like `signal_with_start`, under asyncio or Trio, or in an async flow."""
+    if in_async_flow():
+        from graft.async_flows.peers import api
+
+        return await api.asignal_with_start(
+            flow, name, payload, id=id, alias=alias, params=params, signal_id=signal_id, **options
+        )
     message = message_of(name, payload, signal_id, is_request=False)
-    return await _deliver(EVENT_LOOP, flow, params, id, message, **options)
+    return await _deliver(EVENT_LOOP, flow, params, run_name(id, alias), message, **options)
 
 
+@overload
 def request_with_start(
     flow: Flow,
     name: str,
     payload: Any = None,
     /,
     *,
-    id: str,
+    id: str | None = None,
+    alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
     timeout: float | None = None,
+    returns: type[R],
+    **options: Unpack[_Placement],
+) -> R: ...
+@overload
+def request_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str | None = None,
+    alias: str | None = None,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,
+    returns: Any = Any,
+    **options: Unpack[_Placement],
+) -> Any: ...
+def request_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str | None = None,
+    alias: str | None = None,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,
+    returns: Any = Any,
     **options: Unpack[_Placement],
 ) -> Any:
     """Send a request to the run `id` like `Run.request`, and start that run like `signal_with_start`.
@@ -216,42 +284,109 @@ def request_with_start(
         count = graft.request_with_start(cart, "add", {"sku": "mug"}, id=f"cart-{user}", request_id=click_id)
     """
     message = message_of(name, payload, request_id, is_request=True)
-    return complete(_request(BLOCKING, flow, params, id, message, check_timeout(timeout), options))
+    return complete(
+        _request(BLOCKING, flow, params, run_name(id, alias), message, check_timeout(timeout), returns, options)
+    )
 
 
+@overload
 async def arequest_with_start(
     flow: Flow,
     name: str,
     payload: Any = None,
     /,
     *,
-    id: str,
+    id: str | None = None,
+    alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
     timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    returns: type[R],
+    **options: Unpack[_Placement],
+) -> R: ...
+@overload
+async def arequest_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str | None = None,
+    alias: str | None = None,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    returns: Any = Any,
+    **options: Unpack[_Placement],
+) -> Any: ...
+async def arequest_with_start(
+    flow: Flow,
+    name: str,
+    payload: Any = None,
+    /,
+    *,
+    id: str | None = None,
+    alias: str | None = None,
+    params: Params = None,
+    request_id: str | None = None,
+    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    returns: Any = Any,
     **options: Unpack[_Placement],
 ) -> Any:
-    """Send a request like `request_with_start`, under asyncio or Trio."""
+    """Send a request like `request_with_start`, under asyncio or Trio, or in an async flow."""
+    if in_async_flow():
+        from graft.async_flows.peers import api
+
+        return await api.arequest_with_start(
+            flow,
+            name,
+            payload,
+            id=id,
+            alias=alias,
+            params=params,
+            request_id=request_id,
+            timeout=timeout,
+            returns=returns,
+            **options,
+        )
     message = message_of(name, payload, request_id, is_request=True)
-    return await _request(EVENT_LOOP, flow, params, id, message, check_timeout(timeout), options)
+    return await _request(
+        EVENT_LOOP, flow, params, run_name(id, alias), message, check_timeout(timeout), returns, options
+    )
 
 
 def get_run(
-    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+    id: str | None = None,
+    flow: Flow | None = None,
+    *,
+    alias: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    namespace: str | None = None,
 ) -> Run:
     """Return a handle of an existing run. Raises UnknownRun.
 
     `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
     The runs of an app that this process has entered need neither `flow` nor a location.
     """
-    return Run(complete(_get_run(BLOCKING, id, flow, LocationArguments(data, server, namespace))))
+    return Run(complete(_get_run(BLOCKING, run_name(id, alias), flow, LocationArguments(data, server, namespace))))
 
 
 async def aget_run(
-    id: str, flow: Flow | None = None, *, data: Data = None, server: Server = None, namespace: str | None = None
+    id: str | None = None,
+    flow: Flow | None = None,
+    *,
+    alias: str | None = None,
+    data: Data = None,
+    server: Server = None,
+    namespace: str | None = None,
 ) -> AsyncRun:
-    """Return a handle like `get_run`, under asyncio or Trio."""
-    return await _get_run(EVENT_LOOP, id, flow, LocationArguments(data, server, namespace))
+    """Return a handle like `get_run`, under asyncio or Trio, or in an async flow."""
+    if in_async_flow():
+        from graft.async_flows.peers import api
+
+        return await api.aget_run(id, flow, alias=alias, data=data, server=server, namespace=namespace)
+    return await _get_run(EVENT_LOOP, run_name(id, alias), flow, LocationArguments(data, server, namespace))
 
 
 def resume_runs(flow: Flow, *, data: Data = None, server: Server = None, namespace: str | None = None) -> list[Run]:
@@ -303,14 +438,15 @@ async def _prepare(
     waiter: Waiter,
     flow: Flow,
     params: Params,
-    run_id: str | None,
+    name: RunName,
     given: LocationArguments,
     executor: str | None,
     message: Message | None = None,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
     """Return the handle of a run, and the function that starts it."""
     check_caller()
-    if run_id is not None and validate_run_id(run_id := str(run_id)) in LAST:
+    run_id = name.id
+    if run_id is not None and validate_run_id(run_id) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     flow = _resolve_name(flow, given)
     program, loaded, location = await _load(waiter, flow, given, run_id)
@@ -349,9 +485,9 @@ async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
 
 
 async def _start(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, given: LocationArguments, executor: str | None
+    waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
 ) -> AsyncRun:
-    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor)
     await submit()
     return handle
 
@@ -360,7 +496,7 @@ async def _deliver(
     waiter: Waiter,
     flow: Flow,
     params: Params,
-    run_id: str,
+    name: RunName,
     message: Message,
     *,
     data: Data = None,
@@ -368,8 +504,9 @@ async def _deliver(
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
+    name.address()
     given = LocationArguments(data, server, namespace)
-    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor, message)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor, message)
     if message.is_request:
         handle._check_may_wait()
     await submit()
@@ -380,21 +517,23 @@ async def _request(
     waiter: Waiter,
     flow: Flow,
     params: Params,
-    run_id: str,
+    name: RunName,
     message: Message,
     seconds: float | None,
+    returns: Any,
     options: _Placement,
 ) -> Any:
-    handle = await _deliver(waiter, flow, params, run_id, message, **options)
-    return (await handle._call("reply", handle.id, message.id, seconds)).result()
+    handle = await _deliver(waiter, flow, params, name, message, **options)
+    return handle._convert_reply(await handle._call("reply", handle.id, message.id, seconds), message.name, returns)
 
 
 async def _run(
-    waiter: Waiter, flow: Flow, params: Params, run_id: str | None, given: LocationArguments, executor: str | None
+    waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
 ) -> Any:
-    handle, submit = await _prepare(waiter, flow, params, run_id, given, executor)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor)
     handle._check_may_wait()
     location = handle._location
+    run_id = name.id
     try:
         await submit()
         return await handle._result(None, resume=not location.is_remote)
@@ -410,15 +549,16 @@ async def _run(
         raise
 
 
-async def _get_run(waiter: Waiter, run_id: str, flow: Flow | None, given: LocationArguments) -> AsyncRun:
+async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: LocationArguments) -> AsyncRun:
     check_caller()
+    run_id = name.address()
     if flow is None:
-        summary, location = await _find_run(waiter, str(run_id), search_locations(given))
+        summary, location = await _find_run(waiter, run_id, search_locations(given))
         entered = flow_of_run(summary, location)
         loaded = None if entered is None else await waiter.compute(lambda: load_flow(entered))
     else:
         program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
-        summary = await call(waiter, location, "summary", str(run_id))
+        summary = await call(waiter, location, "summary", run_id)
         if summary.name != program.plan.name:
             raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
     return AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))

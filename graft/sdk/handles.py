@@ -9,14 +9,15 @@ from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from graft.api import operations
-from graft.api.interaction import PublishedState, StreamItem, StreamPage, check_after, to_state
+from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
 from graft.app.flows.values import payload_store
 from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
+from graft.plan.tags import escape
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
@@ -24,6 +25,7 @@ from graft.sdk.calls import call, notify, transfer_directory
 from graft.sdk.messages import Outputs
 from graft.sdk.results import ResultType, import_result_module
 from graft.sdk.waiters import BLOCKING, Waiter, complete
+from graft.usercode.replies import convert_reply, convert_state
 from graft.values import Decoder
 from graft.values.json_data import to_json
 
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
     R = typing_extensions.TypeVar("R", covariant=True, default=Any)
 else:
     R = TypeVar("R", covariant=True)
+
+T = TypeVar("T")
 
 
 class AsyncRun(Generic[R]):
@@ -143,13 +147,23 @@ class AsyncRun(Generic[R]):
             "submit", operations.Signal(self.id, name, to_json(data, "`data`"), id or secrets.token_hex(8))
         )
 
-    async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:  # noqa: ASYNC109
+    @overload
+    async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState: ...  # noqa: ASYNC109
+    @overload
+    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
+    @overload
+    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any) -> Any: ...  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any = Any) -> Any:  # noqa: ASYNC109
         """Return the published state. See `Run.state`."""
         if after is not None:
             after = check_after(after)
             self._check_may_wait()
-        return to_state(await self._call("state", self.id, after, check_timeout(timeout)))
+        view = await self._call("state", self.id, after, check_timeout(timeout))
+        if returns is Any:
+            return to_state(view)
+        return convert_state(returns, escape(view.fields), Decoder(), run_id=self.id)
 
+    @overload
     async def request(
         self,
         name: str,
@@ -157,12 +171,37 @@ class AsyncRun(Generic[R]):
         *,
         id: str | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        returns: type[T],
+    ) -> T: ...
+    @overload
+    async def request(
+        self,
+        name: str,
+        data: Any = None,
+        *,
+        id: str | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        returns: Any = Any,
+    ) -> Any: ...
+    async def request(
+        self,
+        name: str,
+        data: Any = None,
+        *,
+        id: str | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        returns: Any = Any,
     ) -> Any:
         """Send a request, and return its reply. See `Run.request`."""
         message = message_of(name, data, id, is_request=True)
         self._check_may_wait()
         request = operations.Request(self.id, message.name, message.data, message.id)
-        return (await self._call("request", request, check_timeout(timeout))).result()
+        return self._convert_reply(await self._call("request", request, check_timeout(timeout)), name, returns)
+
+    def _convert_reply(self, reply: ReplyView, name: str, returns: Any) -> Any:
+        if returns is Any:
+            return reply.result()
+        return convert_reply(returns, escape(reply.result()), Decoder(), run_id=self.id, name=name)
 
     def stream(self, *, after: int = 0, follow: bool = True) -> AsyncIterator[StreamItem]:
         """Iterate over the stream with `async for`. See `Run.stream`."""
@@ -281,7 +320,13 @@ class Run(Generic[R]):
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
         complete(self._run.signal(name, data, id=id))
 
-    def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState:
+    @overload
+    def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState: ...
+    @overload
+    def state(self, *, after: int | None = None, timeout: float | None = None, returns: type[T]) -> T: ...
+    @overload
+    def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any) -> Any: ...
+    def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any = Any) -> Any:
         """Return the fields that the flow has set with `graft.publish`. This runs none of the flow's code.
 
         It first waits up to 5 seconds for the flow to react to its start, and to the signals that it has been given.
@@ -290,25 +335,42 @@ class Run(Generic[R]):
         Args:
             after: The `version` of an earlier state. Wait until there is a later one, or the run has finished.
             timeout: How many seconds to wait for that, before raising TimeoutError.
-        """
-        return complete(self._run.state(after=after, timeout=timeout))
+            returns: A type, such as a dataclass, to convert the table of fields to. The result is then an instance of
+                it, without `version`, `is_finished` and `is_behind`.
 
-    def request(self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None) -> Any:
-        """Send a request to an async flow, and return its reply as JSON data.
+        Raises:
+            ValueError: If the fields do not match `returns`.
+        """
+        return complete(self._run.state(after=after, timeout=timeout, returns=returns))
+
+    @overload
+    def request(
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: type[T]
+    ) -> T: ...
+    @overload
+    def request(
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: Any = Any
+    ) -> Any: ...
+    def request(
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: Any = Any
+    ) -> Any:
+        """Send a request to an async flow, and return its reply.
 
         Args:
             name: The name in `graft.requests`.
             data: The payload.
             id: An idempotency key. A repeated request is not handled again, and gets the same reply.
             timeout: How many seconds to wait for the reply.
+            returns: The type to convert the reply to. By default, it stays JSON data.
 
         Raises:
             RequestRejected: If the flow rejects it.
             UsageError: If `data` is too large or has the wrong type.
             RunConflict: If the flow ends or restarts without replying, or `id` belongs to a different request.
             TimeoutError: If there is no reply in time. The flow may still handle the request.
+            ValueError: If the reply does not match `returns`.
         """
-        return complete(self._run.request(name, data, id=id, timeout=timeout))
+        return complete(self._run.request(name, data, id=id, timeout=timeout, returns=returns))
 
     def stream(self, *, after: int = 0, follow: bool = True) -> Iterator[StreamItem]:
         """Yield what the run's steps have sent with `ctx.emit`, in order, until the run finishes.
