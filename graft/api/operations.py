@@ -10,7 +10,9 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, get_args
 
-from attrs import frozen
+from attrs import field, frozen
+
+from graft.plan.calls import signal_text
 
 if TYPE_CHECKING:
     from graft.plan import Plan
@@ -91,7 +93,7 @@ class Signal:
     """A request to deliver a signal to a run. See `Client.signal`."""
 
     run_id: str
-    name: str
+    name: str = field(converter=signal_text)
     data: Any = None
     id: str = ""
 

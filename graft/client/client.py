@@ -25,6 +25,7 @@ from inspect import signature
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, Self, TypeVar, cast
+from uuid import UUID
 
 import msgspec
 import trio
@@ -734,7 +735,7 @@ class Client:
         """Reject an approval, so that its step fails. Otherwise like `approve`."""
         await self.submit(operations.Reject(run_id, path, reason, id))
 
-    async def signal(self, run_id: str, name: str, data: Any = None, id: str = "") -> None:
+    async def signal(self, run_id: str, name: str | UUID, data: Any = None, id: str = "") -> None:
         """Send a signal to the first step that waits for it, now or later.
 
         Args:

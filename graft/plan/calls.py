@@ -32,6 +32,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal
+from uuid import UUID
 
 import msgspec
 
@@ -84,6 +85,14 @@ REQUEST_PREFIX: Final = "request:"
 """The prefix of the signal name and of the answer id of a request."""
 REQUEST_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 """The pattern of a valid name for a request."""
+SIGNAL_NAME: Final = re.compile(rf"(?!{REQUEST_PREFIX})[A-Za-z0-9._:@+=,-]{{1,255}}|[A-Za-z][A-Za-z0-9_-]*")
+"""The pattern of a valid name for a signal.
+
+Any character may come first, so that a random id is never valid only by luck. There is no `/`, because the engine
+buffers an early approval under `SCOPE/ORDINAL`. Earlier releases accepted the second alternative at any length.
+"""
+SIGNAL_NAME_RULE: Final = f"1 to 255 letters, digits or any of `._:@+=,-`, not starting with `{REQUEST_PREFIX}`"
+"""The description of `SIGNAL_NAME` in errors."""
 MAX_REQUEST_ID: Final = 200
 """The most characters in the id of a request."""
 MAX_PUBLISHED_BYTES: Final = 256 << 10
@@ -153,11 +162,30 @@ def invalid_request_name(name: object) -> UsageError:
     return UsageError(f"{name!r:.80} is not a valid name for a request", hint=hint)
 
 
-def sending_command(run_id: str, signal: str) -> str:
-    """Return the command that sends what a wait is for: a signal or a request."""
+def signal_text(name: str | UUID) -> str:
+    """Return the string that a UUID stands for as the name of a signal. Return anything else unchanged."""
+    return str(name) if isinstance(name, UUID) else name
+
+
+def check_signal_name(name: str | UUID) -> str:
+    """Return the name of a signal as a string. Raises UsageError if it is invalid."""
+    name = signal_text(name)
+    if not isinstance(name, str):
+        raise UsageError(f"the name of a signal must be a string or a UUID, not {name!r:.80}", hint="use `str(…)`")
+    if name.startswith(REQUEST_PREFIX):
+        raise UsageError(f"the name of a signal cannot start with `{REQUEST_PREFIX}`", hint="send a request")
+    if not SIGNAL_NAME.fullmatch(name):
+        raise UsageError(f"{name!r:.80} is not a valid name for a signal", hint=f"use {SIGNAL_NAME_RULE}")
+    return name
+
+
+def sending_command(run_id: str, signal: str, flags: str = "") -> str:
+    """Return the command that sends what a wait is for: a signal or a request. `flags` starts with a space."""
     if signal.startswith(REQUEST_PREFIX):
-        return f"graft request {run_id} {signal.removeprefix(REQUEST_PREFIX)}"
-    return f"graft signal {run_id} {signal}"
+        return f"graft request {run_id} {signal.removeprefix(REQUEST_PREFIX)}{flags}"
+    if signal.startswith("-"):
+        return f"graft signal{flags} -- {run_id} {signal}"
+    return f"graft signal {run_id} {signal}{flags}"
 
 
 def choose_keys_hint(run_id: str) -> str:

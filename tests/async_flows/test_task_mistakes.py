@@ -43,7 +43,7 @@ MISTAKES = {
     "undo": (lambda: echo(1).undo(Rates().convert), "the task `convert` is a method", "module-level function"),
     "form": (lambda: approval("Delete?", fields=Answer), "`fields` takes a dict of fields", '{"count": int'),
     "attempts": (lambda: echo(1, retry=Retry(0)), 'or "unlimited"', ""),
-    "name": (lambda: signal("order.paid"), "invalid signal name `order.paid`; expected a letter", ""),
+    "name": (lambda: signal("order/paid"), "invalid signal name `order/paid`; expected 1 to 255", ""),
     "heartbeat": (lambda: echo(1, heartbeat=-1), "`heartbeat` cannot be negative", "greater than zero"),
 }
 

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from graft.plan.actions import WaitAction
+from graft.plan.calls import SIGNAL_NAME, SIGNAL_NAME_RULE
 from graft.plan.types import optional
 from graft_dsl.declarations import MISSING, BlockDecl, Expr, NodeDecl
 from graft_dsl.grammar.modifiers import Modifier
-from graft_dsl.grammar.names import NODE_NAME
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
 from graft_dsl.grammar.shapes import Anything, Fields, Form, KeySpec, ListOf, Name, OneOf, TemplateText, Text
 from graft_dsl.suggest import quoted
@@ -37,9 +37,9 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
         checks.typing.expect_strings(block, node, [node.keys["ask"]], "a question")
     for index, approver in enumerate(node.keys.get("by", ())):
         _check_approver(checks, node, index, approver)
-    if "signal" in node.keys and not NODE_NAME.fullmatch(node.keys["signal"]):
-        at, expected = (*node.at, "signal"), "a letter followed by letters, digits, `_` or `-`"
-        report.error("GR017", f"invalid signal name {quoted(node.keys['signal'])}", at, expected=expected)
+    if "signal" in node.keys and not SIGNAL_NAME.fullmatch(node.keys["signal"]):
+        at = (*node.at, "signal")
+        report.error("GR017", f"invalid signal name {quoted(node.keys['signal'])}", at, expected=SIGNAL_NAME_RULE)
     for name in node.keys.get("fields", {}):
         if name in _RESERVED_FIELDS:
             report.error("GR018", f"the field name {quoted(name)} is reserved", (*node.at, "fields", name), part="key")

@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Literal, TypeVar, cast, overload
+from uuid import UUID
 
+from graft.plan.calls import signal_text
+from graft_dsl.grammar.names import NODE_NAME, sanitize_name
 from graft_dsl.python.carry import CarriedValues
 from graft_dsl.python.recording import Argument, call_site, current_recording, in_async_flow
 from graft_dsl.python.references import Reference
@@ -149,21 +152,24 @@ def approval(name: Any, question: Any = _OMITTED, /, **keys: Any) -> Planned[Any
 
 
 @overload
-def signal(name: str, /, *, on_timeout: Any, **keys: Any) -> Planned[Any]: ...  # its result may be that value
+def signal(name: str | UUID, /, *, on_timeout: Any, **keys: Any) -> Planned[Any]: ...  # it may return that value
 @overload
-def signal(name: str, /, *, returns: type[R], **keys: Any) -> Planned[R]: ...
+def signal(name: str | UUID, /, *, returns: type[R], **keys: Any) -> Planned[R]: ...
 @overload  # If `R` does not fit where the result is used, mypy tries the next overload, which must not give `Any`.
-def signal(name: str, /, *, returns: type, **keys: Any) -> Planned[object]: ...
+def signal(name: str | UUID, /, *, returns: type, **keys: Any) -> Planned[object]: ...
 @overload
-def signal(name: str, /, **keys: Any) -> Planned[Any]: ...
-def signal(name: str, /, **keys: Any) -> Planned[Any]:
+def signal(name: str | UUID, /, **keys: Any) -> Planned[Any]: ...
+def signal(name: str | UUID, /, **keys: Any) -> Planned[Any]:
     """Declare a step that waits for a signal sent to the run. Its result is the signal's data.
 
     Args:
-        name: The signal name, and the default step name.
+        name: The signal name, from which the default step name is derived. It is a UUID, or a string of up to 255
+            letters, digits and `._:@+=,-` that does not start with `request:`.
         **keys: Step options, such as `returns`, `timeout` and `on_timeout`.
     """
-    step_name = keys.pop("name", name)
+    name = signal_text(name)
+    needs_step_name = isinstance(name, str) and not NODE_NAME.fullmatch(name)
+    step_name = keys.pop("name", sanitize_name(name) if needs_step_name else name)
     if in_async_flow():
         return _async_step(signal, step_name, name, keys)
     options = {} if step_name == name else {"signal": Argument(name, call_site(), 0)}

@@ -36,7 +36,7 @@ from graft.engine.driver.state.answers import check_signal, form_answer
 from graft.engine.records import NONE
 from graft.errors import GraftError, UsageError
 from graft.plan.actions import PythonAction, WaitAction
-from graft.plan.calls import is_async, needs_coroutine
+from graft.plan.calls import is_async, needs_coroutine, signal_text
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation
 from graft.plan.tags import escape_input
@@ -72,12 +72,12 @@ class Signal:
     """A signal for `play` to send. One that arrives early is buffered, as in production.
 
     Attributes:
-        name: The signal's name.
+        name: The signal's name, or a UUID.
         data: Its payload.
         at: When it is sent, counted from the start of the run: seconds, a `timedelta` or a string such as "3d".
     """
 
-    name: str
+    name: str = field(converter=signal_text)
     data: Any = None
     at: Duration = field(default=0, kw_only=True)
 

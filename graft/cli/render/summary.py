@@ -275,7 +275,7 @@ def _response_commands(waiting: Sequence[StepView], run: str, flags: str) -> Ite
     signal = next((step.reason.removeprefix(SIGNAL) for step in waiting if step.reason.startswith(SIGNAL)), None)
     if signal is not None:
         yield (
-            sending_command(run, signal) + flags,
+            sending_command(run, signal, flags),
             f"send the {'request' if signal.startswith(REQUEST_PREFIX) else 'signal'}",
         )
 

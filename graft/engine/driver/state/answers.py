@@ -18,6 +18,7 @@ from graft.plan.calls import (
     REQUEST_NAME,
     REQUEST_PREFIX,
     ReceivedSignal,
+    check_signal_name,
     invalid_request_name,
     is_async,
 )
@@ -92,8 +93,6 @@ def _timestamp(wall: int) -> str:
 def signal_name(plan: Plan, name: str, data: Any, *, is_request: bool) -> str:
     """Return the name under which the engine delivers a signal or a request. Raises UsageError."""
     if not is_request:
-        if name.startswith(REQUEST_PREFIX):
-            raise UsageError(f"the name of a signal cannot start with `{REQUEST_PREFIX}`", hint="send a request")
         check_signal(plan, name, data)
         return name
     if not REQUEST_NAME.fullmatch(name):
@@ -115,7 +114,8 @@ def encode_payload(data: Any) -> bytes:
 
 
 def check_signal(plan: Plan, name: str, value: Any) -> None:
-    """Raise UsageError unless some node waits for the signal and every such node accepts `value`."""
+    """Raise UsageError unless the name is valid, some node waits for it, and every such node accepts `value`."""
+    check_signal_name(name)
     waits = list(_waits(plan))
     listening = [node for node, signal in waits if signal == name]
     if not listening and not any(map(is_async, plan.blocks)):  # an async flow names its signals as it runs
