@@ -36,7 +36,7 @@ from msgspec.structs import replace
 from graft.engine import errors, steps
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.journal import Entry, Journal, NamedCall, encode_row, template_graph
-from graft.engine.operations import answers, expiry, interaction, key_choice
+from graft.engine.operations import answers, expiry, interaction, key_choice, peer_waits
 from graft.engine.records import (
     ARGUMENTS,
     ARTIFACTS,
@@ -47,9 +47,11 @@ from graft.engine.records import (
     OUT,
     PARAMS,
     RAISED,
+    STATE_TOPIC,
     BufferedAnswer,
     History,
     Receipt,
+    Run,
     Scope,
     Step,
     template_key,
@@ -58,7 +60,7 @@ from graft.engine.records import (
 from graft.engine.scheduler import pools
 from graft.engine.state import State
 from graft.ids import StepKey
-from graft.plan.actions import WaitAction
+from graft.plan.actions import PeerAction, WaitAction
 from graft.plan.apps import REPLAY
 from graft.plan.calls import HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
@@ -169,13 +171,22 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         steps.enqueue(s, step)
         return
 
-    interaction.record_activation(s, s.run_of(scope), activation)
+    _record_interaction(s, s.run_of(scope), activation)
     if command.status == SUSPENDED:
         _suspend(s, scope, step, activation)
     elif command.status == "succeeded":
         _record_return(s, scope, step, command, activation)
     else:
         _record_exception(s, scope, step, command, activation)
+
+
+def _record_interaction(s: State, run: Run, activation: Activation) -> None:
+    """Store the state and the replies of an activation, and wake the runs that wait for them."""
+    interaction.record_activation(s, run, activation)
+    if activation.published:
+        peer_waits.wake(s, run, (STATE_TOPIC,))
+    if activation.replies:
+        peer_waits.requests_changed(s, run, [interaction.request_number(reply.id) for reply in activation.replies])
 
 
 def _record_return(s: State, scope: Scope, step: Step, command: AttemptSettled, activation: Activation) -> None:
@@ -427,6 +438,8 @@ def _start_step(s: State, scope: Scope, step: Step, superseded: Iterable[int]) -
         step.started_wall = s.meta.clock
         decision = Decision(scope.no, step.ordinal, "wait")
         s.agenda.append((steps.WAIT, (step, decision)))
+    elif isinstance(action := s.node_of(step).action, PeerAction) and action.operation == "close":
+        peer_waits.close_signal(s, step, action.signal)
     elif _is_too_late(s, step):
         s.move(step, "join")
         step.started_wall = s.meta.clock
@@ -608,6 +621,7 @@ def restart(s: State, scope: Scope) -> None:
         has_overrides=True,
     )
     start_epoch(s, scope, history, Journal(old.end), [start_entry(s)])
+    peer_waits.reopen_signals(s, s.run_of(scope), lambda closed: scope.no in closed.scopes)
 
     s.move(function, "restart")
     function.attempt = 0

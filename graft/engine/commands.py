@@ -188,6 +188,7 @@ class CallPeer(Command):
     `was_done` is the `Peer.is_done` that the leader saw. With an `error`, the step fails, and `value` has the details.
     Otherwise the command performs its `start`, its `message` or the cancellation with the reason `cancel`, if any. Then
     the step succeeds with `value`, or without one waits for `Peer.topic`. `seen` is the leader's version of that topic.
+    With `follows_alias`, a message whose signal is closed waits for the peer to end or to reopen it.
     """
 
     tag = 104
@@ -204,6 +205,7 @@ class CallPeer(Command):
     seen: int = 0
     value: bytes | None = None
     error: ErrorRecord | None = None
+    follows_alias: bool = False
 
 
 class Decided(Command):

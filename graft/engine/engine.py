@@ -36,6 +36,7 @@ from graft.engine.commands import (
     AppendAudit,
     AppendChunks,
     AttemptSettled,
+    CallPeer,
     CancelRun,
     ChooseKeys,
     ClaimAttempt,
@@ -101,6 +102,7 @@ from graft.engine.operations import (
     key_choice,
     pause,
     pause_start,
+    peers,
     releases,
     removal,
     reopen,
@@ -164,7 +166,7 @@ class Engine:
         s.meta.wall = max(s.meta.wall, command.wall)
         self._result, rejection = None, None
         effects: list[Effect] = []
-        for run_no, section in chain(_SECTIONS[type(command)](self, command), admission.sections(s), hooks.sections(s)):
+        for run_no, section in chain(_SECTIONS[type(command)](self, command), _consequences(s), hooks.sections(s)):
             rejection = self._section(run_no, section, effects) or rejection
         effects.extend(s.close())
         self.applied = index
@@ -424,6 +426,9 @@ class Engine:
         self._fire(answers.overdue_calls(s, command), True)
         return answers.accept(s, run, command)
 
+    def _call_peer(self, command: CallPeer) -> str | None:
+        return peers.apply(self.state, command, peers.Handlers(self._start, self._answer, self._cancel))
+
     def _set_schedules(self, command: SetSchedules) -> str | None:
         s = self.state
         if command.plan not in s.plans:
@@ -606,6 +611,15 @@ def request_digest(command: StartRun) -> int:
 # The sections of each command
 
 
+def _consequences(s: State) -> Iterator[Section]:
+    """Yield the sections in which a command affects further runs. Each kind can cause more of the other."""
+    yield from admission.sections(s)
+    while s.cancelled_calls:
+        step = s.cancelled_calls.pop(0)
+        yield step.run, partial(peers.cancel_owned, s, step)
+        yield from admission.sections(s)
+
+
 def _due(engine: Engine, command: TimersDue) -> list[Section]:
     """Group the due timers by run. A paused run's timers are set again when it resumes.
 
@@ -720,6 +734,7 @@ def _on_state(handler: Callable[[State, Any], str | None]) -> Callable[[Engine, 
 _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = {
     RegisterPlan: _single_section(Engine._register_plan),
     StartRun: _single_section(Engine._start),
+    CallPeer: _single_section(Engine._call_peer),
     Decided: _single_section(Engine._decided),
     AttemptSettled: _single_section(Engine._settle),
     SucceedAttempts: _successes,

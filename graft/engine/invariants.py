@@ -312,6 +312,23 @@ def answers_are_delivered(s: State) -> None:
         assert s.listeners.waiting(*line) == sorted(expected), f"index of waiters for {line}"
 
 
+def peers_are_indexed(s: State) -> None:
+    """Check the indexes of aliases, descendants and calls to other runs, and that no step awaits a finished run."""
+    live = s.live_runs()
+    named = [(run.alias, run.no) for run in live if run.alias]
+    assert sorted(s.aliases.items()) == sorted(named), "index of aliases"
+    descendants = {(origin, no) for origin, runs in s.descendants.items() for no in runs}
+    assert descendants == {(run.origin, run.no) for run in live if run.origin}, "index of descendants"
+    calls = {(no, topic, key) for no, topics in s.peer_calls.items() for topic, keys in topics.items() for key in keys}
+    for key, step in s.steps.items():
+        if step.peer is not None and step.status not in FINAL:
+            assert (step.peer.no, step.peer.topic, key) in calls, f"{step} is not indexed by its peer"
+            calls.remove((step.peer.no, step.peer.topic, key))
+            peer = s.runs.get(step.peer.no)
+            assert not step.awaits_peer or (peer is not None and peer.status not in FINAL), f"{step} missed an end"
+    assert not calls, "index of calls to other runs"
+
+
 def undoing_comes_last(s: State) -> None:
     """Check that compensation runs only after a scope's steps finish, in reverse dependency order (promise 6)."""
     for scope in s.scopes.values():
@@ -451,6 +468,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     every_deadline_has_a_timer,
     no_run_is_stuck,
     answers_are_delivered,
+    peers_are_indexed,
     undoing_comes_last,
     timers_match_statuses,
     runs_use_their_latest_plan,

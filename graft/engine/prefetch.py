@@ -11,6 +11,7 @@ from graft.engine.commands import (
     AddLogChunks,
     AnswerWait,
     AttemptSettled,
+    CallPeer,
     Command,
     Decided,
     DeployFlow,
@@ -29,7 +30,7 @@ from graft.engine.commands import (
     TimersDue,
     UpgradeRun,
 )
-from graft.engine.operations import answers
+from graft.engine.operations import answers, peers
 from graft.engine.records import anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, triggers
 from graft.engine.state import State
@@ -59,6 +60,10 @@ def required_loads(s: State, command: Command) -> list[Want]:
     if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
         return loads  # the common case
     match command:
+        case CallPeer(peer=peer, start=start) if peer is not None and start is not None:
+            return required_loads(s, peers.start_command(peer, command))
+        case CallPeer(peer=peer, message=message) if peer is not None and message is not None:
+            return required_loads(s, peers.answer_command(peer, command))
         case StartRun() | FireSchedule():
             if command.run_id and id_key(command.run_id) not in s.known_ids:
                 loads.append(Want("id", id_key(command.run_id)))

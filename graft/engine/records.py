@@ -245,7 +245,8 @@ class ClosedSignal(NamedTuple):
     """A signal that a run no longer accepts, and the call that closed it."""
 
     name: str
-    scope: int
+    # The scope of the call, followed by those around it. A restart of any of them reopens the signal.
+    scopes: tuple[int, ...]
     ordinal: int
 
 

@@ -67,7 +67,7 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
-from graft.engine.operations import answers, interaction, releases
+from graft.engine.operations import answers, interaction, peer_waits, releases
 from graft.engine.records import (
     ITEMS,
     NONE,
@@ -298,6 +298,7 @@ def _call_or_function_finished(s: State, scope: Scope, step: Step) -> bool:
         return True
     if is_function(s.node_of(step)):
         interaction.function_finished(s, s.run_of(scope))
+        peer_waits.requests_changed(s, s.run_of(scope))
         s.agenda.extend((steps.CANCEL, (call, step.reason or CANCELLED_BY_FLOW)) for call in s.live_children(scope))
         if step.status == "cancelled" and scope.status == "running":
             fail(s, scope, "cancelled", step.reason)
@@ -651,6 +652,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     s.write("live", run_key(run.no), None)
     s.known_ids[id_key(run.id)] = run.no
     s.effects.append(RunEnded(run.no, run.id, run.status))
+    peer_waits.wake(s, run)
     triggers.run_finished(s, run)
     if ANOMALY_EVENT in s.plans[run.plan].hooks:
         s.write("keys", unassessed_key(run.no), run_key(run.no))

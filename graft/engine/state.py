@@ -207,6 +207,7 @@ class State:
         self.agenda: deque[tuple[str, Any]] = deque()
         self.effects: list[Effect] = []
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
+        self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`Peer.is_owned`)
         self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
         self._journal: list[tuple[Record, tuple[Any, ...] | None]] = []
         self._journals_before: dict[ScopeKey, Callable[[], Journal] | None] = {}  # each rebuilds one for a rollback
@@ -579,7 +580,7 @@ class State:
         self._latest.clear()
         self._ids_before.clear()
         self.effects = []
-        self._mark = len(self.writes), self.hash, len(self.calls)
+        self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls)
 
     def commit(self) -> list[Effect]:
         """Commit this section's changes and return its effects."""
@@ -613,8 +614,8 @@ class State:
             self.known_ids.pop(key)
             if previous is not None:
                 self.known_ids[key] = previous
-        written, self.hash, called = self._mark
-        del self.writes[written:], self.calls[called:]
+        written, self.hash, called, cancelled = self._mark
+        del self.writes[written:], self.calls[called:], self.cancelled_calls[cancelled:]
         self.agenda.clear()
         self.reindex()
         if not self.queue.is_empty():

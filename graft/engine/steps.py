@@ -170,9 +170,12 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.may_have_effect, step.state_update = previous.may_have_effect, previous.state_update
         step.orphan = previous.orphan if previous.may_have_effect else 0
         step.affinity = previous.affinity
+        step.peer = previous.peer
         if s.plan_in(scope).anchors:  # it may succeed without another attempt
             step.ran_on = previous.ran_on
     s.add(step)
+    if step.peer is not None:
+        s.index_peer(step, is_live=True)
     s.edit(scope)
     scope.open += 1
     s.children.setdefault((scope.run, scope.no), {})[ordinal] = None
@@ -749,6 +752,10 @@ def end(
     if step.holds_key:
         s.keys.leave(step.concurrency_key, key_of(step))
         step.holds_key = False
+    if step.peer is not None:
+        s.index_peer(step, is_live=False)
+        if step.peer.is_owned and status in ("cancelled", "timed_out"):
+            s.cancelled_calls.append(step)
     if status == "succeeded" and step.state_update and not step.update_number:
         shared_state.apply_update(s, step)  # an update from an earlier generation, now confirmed
     step.ended_wall = s.meta.clock

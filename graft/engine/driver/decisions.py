@@ -13,14 +13,16 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from graft.engine import Decide, Engine
-from graft.engine.commands import Decided, Decision
+from graft.engine.commands import Command, Decided, Decision
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.orders import ProposeCommand
+from graft.engine.driver.peer_calls import PeerCalls
 from graft.engine.driver.state.evaluation import Decider
 from graft.engine.driver.state.spilled_values import NeedsThread
 from graft.engine.records import NONE
 from graft.interfaces import Clock
 from graft.plan import Block, Node
+from graft.plan.actions import PeerAction
 
 MAX_DECIDED_BYTES: Final = 256 << 10  # per batched command
 MAX_DECIDING_SECONDS: Final = 0.005  # per time slice; this blocks Raft, and proposing takes as long again
@@ -38,7 +40,8 @@ class DecisionRequest(NamedTuple):
 class Decisions:
     """Pending decisions. In a cluster a proposal can be rejected and retried; a standalone log accepts them all."""
 
-    def __init__(self, engine: Engine, decider: Decider, time: EngineTime, clock: Clock) -> None:
+    def __init__(self, engine: Engine, decider: Decider, peer_calls: PeerCalls, time: EngineTime, clock: Clock) -> None:
+        self._peer_calls = peer_calls
         self._engine, self._decider, self._time, self._clock = engine, decider, time, clock
         self._waiting: deque[Decide] = deque()
         self._backlog: Iterator[Decide] = iter(())  # left by earlier leaders
@@ -82,26 +85,39 @@ class Decisions:
             return []
         self.has_more = False
         by_run: dict[tuple[int, int], list[tuple[Decide, Decision]]] = {}
+        peer_calls: list[ProposeCommand] = []
         while (effect := self._next()) is not None:
-            decision = self._decide(effect)
-            if decision is not None:
+            request = self._request(effect)
+            if request is None:
+                pass
+            elif request.node is not None and type(request.node.action) is PeerAction:
+                peer_calls += self._call_peer(effect, request.node.action)
+            elif (decision := self._decide(request)) is not None:
                 by_run.setdefault((effect.key[0], effect.generation), []).append((effect, decision))
             if self._clock.monotonic() >= now + MAX_DECIDING_SECONDS:
                 self.has_more = True
                 break
-        return [self._proposal(*run, batch) for run, decided in by_run.items() for batch in batches(decided)]
+        proposals = [self._proposal(*run, batch) for run, decided in by_run.items() for batch in batches(decided)]
+        return proposals + peer_calls
 
     def _next(self) -> Decide | None:
         return self._waiting.popleft() if self._waiting else next(self._backlog, None)
 
-    def _decide(self, effect: Decide) -> Decision | None:
-        """Evaluate a decision, or return None if it is obsolete or large."""
-        request = self._request(effect)
+    def _decide(self, request: DecisionRequest) -> Decision | None:
+        """Evaluate a decision, or return None if it is large."""
         try:
-            return None if request is None else self._decider.decide(*request)
+            return self._decider.decide(*request)
         except NeedsThread:
-            self._large.append(effect)
+            self._large.append(request.effect)
             return None
+
+    def _call_peer(self, effect: Decide, action: PeerAction) -> list[ProposeCommand]:
+        """Return the proposal for a call to another run, or none if it is too early for that."""
+        command = self._peer_calls.command(effect, action)
+        if command is None:
+            self._retry_later([effect])
+            return []
+        return [self._retried_proposal(command, [effect])]
 
     @property
     def has_large(self) -> bool:
@@ -140,11 +156,14 @@ class Decisions:
 
     def _proposal(self, run: int, generation: int, decided: list[tuple[Decide, Decision]]) -> ProposeCommand:
         command = Decided(run, generation, tuple(decision for _, decision in decided), **self._time.stamp())
-        on_rejected = None if self.is_standalone else partial(self._on_rejected, [effect for effect, _ in decided])
+        return self._retried_proposal(command, [effect for effect, _ in decided])
+
+    def _retried_proposal(self, command: Command, effects: list[Decide]) -> ProposeCommand:
+        on_rejected = None if self.is_standalone else partial(self._retry_later, effects)
         return ProposeCommand(command, _ignore_result, on_rejected)
 
-    def _on_rejected(self, effects: list[Decide], error: Exception) -> None:
-        """Schedule a retry if this member still leads, since the log may only have been full."""
+    def _retry_later(self, effects: list[Decide], error: Exception | None = None) -> None:
+        """Schedule a retry if this member still leads. After an `error`, the log may only have been full."""
         if self._time.leads:
             self._rejected += effects
             self._retry_at = min(self._retry_at, self._clock.monotonic() + RETRY_SECONDS)

@@ -48,6 +48,7 @@ from graft.engine.driver.decisions import Decisions
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
 from graft.engine.driver.orders import Order, ProposeCommand, ReportReplaced, SubmitCommand
+from graft.engine.driver.peer_calls import PeerCalls
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.scheduler import Scheduler
 from graft.engine.driver.state.evaluation import Decider
@@ -119,7 +120,8 @@ class Orchestrator:
         self.time = EngineTime(self.engine, environment.flow_clock)
         self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=environment.blobs is not None)
         self.decider = decider = Decider(self.values, self.paths, self.limits)
-        self.decisions = Decisions(self.engine, decider, self.time, environment.flow_clock)
+        self.peer_calls = PeerCalls(self.engine, self.view, self.values, decider, self.time, environment.flow_clock)
+        self.decisions = Decisions(self.engine, decider, self.peer_calls, self.time, environment.flow_clock)
         self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, environment.flow_clock)
         self.assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
         self.attempts = Attempts(environment, self.engine, self.assigner, self.time)

@@ -9,12 +9,12 @@ from __future__ import annotations
 from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
-from graft.engine.operations import answers, interaction, key_choice
+from graft.engine.operations import answers, interaction, key_choice, peer_waits
 from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
-from graft.engine.records import NONE, OUT, UNDO, Run, Scope, Step, run_key, value_key
+from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
 from graft.engine.registries import aliases
 from graft.engine.scheduler import admission, affinity, fairness
 from graft.engine.scheduler.concurrency import limit_of
@@ -96,11 +96,18 @@ def next_generation(
         rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
         rerun.name_ancestors(s, s.steps[run.no, *from_step])
     _reopen(s, s.scopes[run.no, 0], rerun)
+    peer_waits.reopen_signals(s, run, lambda closed: _is_removed(s, run, closed))
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
     if s.meta.rules >= 10:
         key_choice.require(s, run)
     return rerun.cleanups
+
+
+def _is_removed(s: State, run: Run, closed: ClosedSignal) -> bool:
+    """Return whether a retry has removed the call that closed a signal. If not, the flow would not drain it again."""
+    step = s.steps.get((run.no, closed.scopes[0], closed.ordinal))
+    return step is None or step.earlier
 
 
 class RerunSet:
@@ -290,7 +297,8 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     """Delete a step that will rerun, with its result and child scope. Return True if it was retained instead.
 
     A step with a lasting effect is retained as `Step.earlier`, along with its scope. Its replacement is then checked
-    before it runs, or undone even if it never runs.
+    before it runs, or undone even if it never runs. So is a call that has acted on another run, which its replacement
+    then does not repeat.
     """
     is_undone = is_undone or step.ordinal in rerun.undone.get(step.scope, ())
     s.edit(step)
@@ -310,7 +318,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
     step.may_have_effect = not is_undone and has_lasting_effect(s, step)
     if not step.may_have_effect:
         affinity.unbind(s, step)
-    step.earlier = step.may_have_effect or step.child != NONE
+    step.earlier = step.may_have_effect or step.child != NONE or (step.peer is not None and step.peer.is_done)
     if step.earlier:
         scope = s.scope_of(step)
         s.edit(scope)

@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 from graft.engine.journal import Entry, Journal
 from graft.engine.records import Step
-from graft.plan.actions import PythonAction
+from graft.plan.actions import PeerAction, PythonAction
 from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call, EntryKind
 
 
@@ -187,6 +187,9 @@ def _depends_on_arguments(journal: Journal, ordinal: int) -> bool:
     if not journal.calls[ordinal].call.template:
         return False
     action = journal.template(ordinal).plan.root.nodes[0].action
+    if isinstance(action, PeerAction):
+        # Until the flow closes a signal again, it can receive more. Other calls read the latest state of their peer.
+        return False
     if isinstance(action, PythonAction) and action.role == "inline":
         # The key is the only argument of a closure, and this expression is an empty table.
         return action.with_ != ("dict",)

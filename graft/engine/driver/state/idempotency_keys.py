@@ -53,6 +53,10 @@ class IdempotencyKeys:
         """Return the key of the undo step at `path`."""
         return f"{run.id}:{path}{self._suffix(run, undone_path(path) or path)}"
 
+    def for_peer_call(self, run: Run, path: str) -> str:
+        """Return the key of a call to another run, which no undo reverses."""
+        return f"{run.id}:{path}{self._call_suffix(run, path)}"
+
     def _suffix(self, run: Run, path: str) -> str:
         return self._call_suffix(run, path) + self._undo_suffix(run, path)
 

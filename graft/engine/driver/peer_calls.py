@@ -1,0 +1,412 @@
+"""The leader's part in the calls of async flows to other runs (`graft.plan.peers`).
+
+It does what the service does for an outside caller: it finds the run, validates and encrypts params, checks messages,
+and reads results. The outcome is one `CallPeer`, which `graft.engine.operations.peers` applies. Nothing here is stored,
+so a new leader simply prepares the command again.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b32encode
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from attrs import asdict, evolve
+
+from graft.api.interaction import REACTION_SECONDS
+from graft.api.validation import validate_params, validate_run_id
+from graft.engine import Decide, Engine
+from graft.engine.commands import CallPeer, FirstSignal, PeerStart
+from graft.engine.driver.engine_time import EngineTime
+from graft.engine.driver.state.answers import check_data, encode_payload, request_id, signal_name
+from graft.engine.driver.state.evaluation import Decider, concurrency_key
+from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
+from graft.engine.driver.state.interaction_reader import InteractionReader
+from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.driver.state.secret_params import redactor_of
+from graft.engine.driver.state.spilled_values import LoadingPrograms
+from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
+from graft.engine.graph import PlanGraph
+from graft.engine.operations.interaction import request_number
+from graft.engine.operations.peers import embedded_graph
+from graft.engine.records import END_TOPIC, STATE_TOPIC, Peer, Run, answer_key, digest
+from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.ids import StepKey
+from graft.interfaces import Clock
+from graft.namespaces import SEPARATOR, namespace_of, qualify, unqualified
+from graft.plan import ErrorRecord, Plan, peers
+from graft.plan.actions import PeerAction
+from graft.plan.apps import is_same_app
+from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.peers import MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
+from graft.plan.spilled import MARK, is_spilled
+from graft.plan.tags import escape_input, escape_json, exported
+from graft.statuses import FINAL
+
+MAX_TEXT: Final = 2000  # characters in an error's title, or the reason of a cancellation
+
+_ERROR_TYPES: Final = (
+    (UnknownRun, peers.UNKNOWN_RUN),
+    (UnknownFlow, peers.UNKNOWN_FLOW),
+    (InvalidParams, peers.INVALID_PARAMS),
+    (RunConflict, peers.CONFLICT),
+    (RequestRejected, peers.REJECTED),
+    (GraftError, peers.INVALID),
+)
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class _Reaction(NamedTuple):
+    """The messages to which a run may react before its state is read, and the monotonic time until which it may."""
+
+    messages: set[int]
+    deadline: float
+
+
+class PeerCalls:
+    """The builder of `CallPeer` commands. A member's settings may change `max_descendants`."""
+
+    def __init__(
+        self, engine: Engine, view: StateView, values: Values, decider: Decider, time: EngineTime, clock: Clock
+    ) -> None:
+        self.engine = engine
+        self.view = view
+        self.values = values
+        self.decider = decider
+        self.time = time
+        self.interaction = InteractionReader(view, values)
+        self.keys = IdempotencyKeys(view, values, values.paths)
+        self.max_descendants = MAX_DESCENDANTS
+        self._clock = clock
+        self._reactions: dict[StepKey, _Reaction] = {}
+
+    def command(self, effect: Decide, action: PeerAction) -> CallPeer | None:
+        """Return the command for a `ready` step, or None if it is to be asked again shortly."""
+        call = _Call(self, effect, action)
+        try:
+            return call.command()
+        except GraftError as error:
+            error_type = next(name for cls, name in _ERROR_TYPES if isinstance(error, cls))
+            return call.failure(error_type, error.message, error.hint or "", code=getattr(error, "code", ""))
+
+    def messages_to_react_to(self, key: StepKey, run: Run) -> set[int] | None:
+        """Return the messages that a run had when a step first asked for its state, or None while it is reacting."""
+        now = self._clock.monotonic()
+        reaction = self._reactions.pop(key, None)
+        if reaction is None:
+            reaction = _Reaction(self.interaction.unseen_messages(run.id), now + REACTION_SECONDS)
+        if now >= reaction.deadline or not self.interaction.is_reacting(run.id, reaction.messages):
+            return reaction.messages
+        # The oldest entry belongs to a cancelled step if it has not been asked about since its deadline.
+        oldest = next(iter(self._reactions), None)
+        if oldest is not None and self._reactions[oldest].deadline + REACTION_SECONDS < now:
+            del self._reactions[oldest]
+        self._reactions[key] = reaction
+        return None
+
+
+class _Call:
+    """The preparation of one command. Its methods raise GraftError for what the flow is to catch."""
+
+    def __init__(self, calls: PeerCalls, effect: Decide, action: PeerAction) -> None:
+        self._calls = calls
+        self._view = calls.view
+        self._values = calls.values
+        self._action = action
+        self._key = effect.key
+        self._caller = calls.values.run(effect.key[0])
+        self._lookup = calls.values.lookup(*effect.key)
+        self._arguments: dict[str, Any] = {}
+        # The run that the step acts on, as far as that is known.
+        self._peer = calls.engine.state.steps[effect.key].peer
+        was_done = self._peer is not None and self._peer.is_done
+        self._new = partial(CallPeer, *effect.key, effect.generation, was_done, **calls.time.stamp())
+
+    def command(self) -> CallPeer | None:
+        """Return the command that performs the operation or, after that, waits for its outcome."""
+        self._arguments = self._evaluate_arguments()
+        operation = self._action.operation
+        if self._peer is not None and self._peer.is_done:
+            return self._outcome(self._peer)
+        if self._action.starts:
+            return self._start()
+
+        run = self._find()
+        peer = self._peer = Peer(run.id, run.no)
+        if operation == "find":
+            return self._result(peer, _encode({"id": unqualified(run.id), "flow": unqualified(run.name)}))
+        if operation == "state":
+            return self._state(peer, run)
+        if operation == "cancel":
+            self._check_unfinished(run)
+            reason = f"cancelled {self._attribution}: {self._text('reason')}".removesuffix(": ")
+            return self._new(peer=peer, cancel=reason[:MAX_TEXT], value=b"null")
+        if operation == "result":
+            return self._outcome(peer)
+        return self._send(peer, run)
+
+    def failure(self, error_type: str, title: str, hint: str = "", **details: Any) -> CallPeer:
+        """Return the command that fails the step. `details` has fields of `PeerFailure`."""
+        run_id = "" if self._peer is None else unqualified(self._peer.id)
+        error = ErrorRecord(error_type, title[:MAX_TEXT], hint)
+        return self._new(peer=self._peer, error=error, value=_encode(PeerFailure(run_id, **details)))
+
+    def _result(self, peer: Peer, value: bytes) -> CallPeer:
+        return self._new(peer=peer, value=value)
+
+    # Arguments
+
+    def _evaluate_arguments(self) -> dict[str, Any]:
+        graph = self._values.plan_of(self._values.scope(*self._key[:2]), self._key[2])
+        programs = LoadingPrograms(self._calls.decider.programs(graph), None, may_spill=False, redacts=False)
+        arguments: dict[str, Any] = programs.forward(self._action.with_, self._lookup)
+        return arguments
+
+    def _text(self, name: str) -> str:
+        """Return an optional string argument, or an empty string."""
+        value = self._arguments.get(name)
+        if not isinstance(value, str | None):
+            raise UsageError(f"`{name}` must be a short string")
+        return value or ""
+
+    def _stored_name(self, name: str) -> str:
+        """Return the id or the alias with the caller's namespace, or an empty string if it was not given."""
+        if self._arguments.get(name) is None:
+            return ""
+        return qualify(namespace_of(self._caller.id), validate_run_id(self._text(name)))
+
+    @property
+    def _attribution(self) -> str:
+        return f"by run {unqualified(self._caller.id)}"
+
+    def _unique_text(self) -> str:
+        """Return 100 bits that identify the call in every replay, retry and restore."""
+        key = self._calls.keys.for_peer_call(self._caller, self._values.paths.path(*self._key))
+        data = blake2b(f"{self._caller.started_wall} {key}".encode(), digest_size=15).digest()
+        return b32encode(data).decode().lower()[:20]
+
+    def _check_has_no_secret(self, value: Any, subject: str, hint: str) -> None:
+        hidden = self._lookup.secrets()
+        if hidden and not is_spilled(value) and redactor_of(hidden).value(value) != value:
+            raise UsageError(f"{subject} contains a secret, which would be stored", hint=hint)
+
+    # Finding and starting runs
+
+    def _find(self) -> Run:
+        if alias := self._stored_name("alias"):
+            run = self._view.run_by_alias(alias)
+            if run is None:
+                raise UnknownRun(f"there is no run with the alias {unqualified(alias)}", hint="see `graft runs`")
+            return self._values.run(run.no)
+        return self._run(self._stored_name("id"))
+
+    def _run(self, run_id: str) -> Run:
+        if (no := self._view.run_no(run_id)) is None:
+            raise UnknownRun(f"there is no run {unqualified(run_id)}", hint="see `graft runs`")
+        return self._values.run(no)
+
+    def _start(self) -> CallPeer:
+        graph, base, is_embedded = self._flow()
+        plan = graph.plan
+        given = self._given_params(plan)
+        params = validate_params(plan, given)
+        alias = self._stored_name("alias")
+        explicit_id = self._stored_name("id")
+        run_id = explicit_id or self._generated_id(plan)
+        message = self._message(plan)
+
+        existing = self._existing(run_id, alias, message)
+        if existing is not None:
+            peer = self._peer = Peer(existing.id, existing.no)
+            self._check_is_same(existing, plan, params, given)
+            if message is not None:
+                return self._send(peer, existing)
+            return self._outcome(peer._replace(is_done=True))
+
+        key = concurrency_key(plan, run_id, params, self._calls.time.clock())
+        stored = _encode(self._values.encrypt_params(run_id, plan.root, params))
+        start = PeerStart(graph.hash, stored, base, key, alias, is_embedded, self._calls.max_descendants)
+        is_owned = self._action.operation == "run" and not (explicit_id or alias)
+        peer = Peer(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
+        return self._new(peer=peer, start=start, message=message, value=self._immediate_result(peer))
+
+    def _flow(self) -> tuple[PlanGraph, str, bool]:
+        """Return the plan and the base to start, and whether the plan is the action's own."""
+        action = self._action
+        deployments = self._calls.engine.state.deployments
+        if action.plan:
+            graph = embedded_graph(action.plan)
+            deployment = deployments.get(graph.plan.stored_name)
+            if deployment is None or not is_same_app(deployment.current.base, action.base):
+                return graph, action.base or self._caller.base, True
+        else:
+            deployment = deployments.get(qualify(namespace_of(self._caller.id), action.flow))
+        if deployment is None or SEPARATOR in action.flow:
+            raise UnknownFlow(f"there is no deployed flow {action.flow[:80]}", hint="see `graft flows`")
+        deployed = self._view.plan(deployment.current.plan)
+        assert deployed is not None, "the plan of a deployed version is never dropped"
+        return deployed, deployment.current.base, False
+
+    def _given_params(self, plan: Plan) -> dict[str, Any]:
+        """Return the params as a client would submit them."""
+        secret = {param.name for param in plan.root.params if param.secret}
+        given = {}
+        for argument, value in self._arguments.items():
+            name = argument.removeprefix(PARAM_PREFIX)
+            if name == argument:
+                continue
+            if name not in secret:
+                self._check_has_no_secret(value, f"the param `{name}`", "declare that param as secret too")
+            given[name] = value if is_spilled(value) else exported(value)
+        return given
+
+    def _generated_id(self, plan: Plan) -> str:
+        name = re.sub(r"^[^A-Za-z0-9]+|[^A-Za-z0-9._-]", "", plan.name)[:150] or "run"
+        return qualify(namespace_of(self._caller.id), f"{name}-{self._unique_text()}")
+
+    def _existing(self, run_id: str, alias: str, message: FirstSignal | None) -> Run | None:
+        """Return the run that a start finds instead of creating one."""
+        run = self._view.run_by_id(run_id)
+        if run is None and alias:
+            run = self._view.run_by_alias(alias, "" if message is None else message.id)
+            if run is not None and self._values.run(run.no).status in FINAL and not self._has_accepted(run, message):
+                return None
+        return None if run is None else self._values.run(run.no)
+
+    def _check_is_same(self, run: Run, plan: Plan, params: dict[str, Any], given: dict[str, Any]) -> None:
+        stored = _encode(self._values.encrypt_params(run.id, plan.root, params))
+        if run.name != plan.stored_name or not has_params(self._view.params(run.no, 0), plan, stored, given):
+            subject = "has that alias, and" if self._arguments.get("alias") else "already exists with"
+            raise RunConflict(
+                f"run {unqualified(run.id)} {subject} a different flow or different params",
+                hint=f"see `graft show {unqualified(run.id)}`",
+            )
+
+    def _check_unfinished(self, run: Run) -> None:
+        if run.status in FINAL:
+            raise RunConflict(f"run {unqualified(run.id)}: the run has ended")
+
+    def _check_not_caller(self, run: Run) -> None:
+        if run.no == self._caller.no:
+            raise RunConflict(f"run {unqualified(run.id)} cannot wait for itself")
+
+    # Messages
+
+    def _message_id(self) -> str:
+        """Return the id by which the peer deduplicates the message."""
+        id = self._text("message_id") or self._unique_text()
+        return request_id(id) if self._action.operation == "request" else id
+
+    def _message(self, plan: Plan) -> FirstSignal | None:
+        """Return the message of the operation, if it has one, as a run of `plan` accepts it."""
+        operation = self._action.operation
+        if operation not in ("signal", "request"):
+            return None
+        stored = _encode(self._arguments.get("data"))
+        if len(stored) > MAX_MESSAGE_BYTES or MARK in stored:
+            raise UsageError(f"the data of the {operation} exceeds the limit of {MAX_MESSAGE_BYTES} bytes")
+        data = exported(self._arguments.get("data"))
+        self._check_has_no_secret(data, f"the {operation}", "send something else")
+        name = signal_name(plan, self._text("name"), data, is_request=operation == "request")
+        return FirstSignal(self._message_id(), name, encode_payload(data), f"sent {self._attribution}")
+
+    def _has_accepted(self, run: Run, message: FirstSignal | None) -> bool:
+        if message is None:
+            return False
+        return self._view.get("keys", answer_key(run.no, digest(message.id.encode()))) is not None
+
+    def _send(self, peer: Peer, run: Run) -> CallPeer:
+        message = self._message(self._values.plan(run.no).plan)
+        assert message is not None
+        if self._action.operation == "request":
+            self._check_not_caller(run)
+        if self._has_accepted(run, message):
+            return self._outcome(peer._replace(is_done=True))
+        self._check_unfinished(run)
+        if (listener := self._calls.engine.state.listeners.peek(run.no, message.signal)) is not None:
+            node = self._values.paths.node(self._values.scope(*listener[:2]), listener[2])
+            check_data(node, message.signal, exported(self._arguments.get("data")))
+        peer = peer._replace(topic=self._topic_after(message))
+        follows_alias = bool(self._arguments.get("alias"))
+        return self._new(peer=peer, message=message, value=self._immediate_result(peer), follows_alias=follows_alias)
+
+    def _topic_after(self, message: FirstSignal | None) -> int:
+        if message is None or self._action.operation != "request":
+            return END_TOPIC
+        return request_number(message.id)
+
+    # Outcomes
+
+    def _immediate_result(self, peer: Peer) -> bytes | None:
+        """Return the result of an operation that ends with its effect, or None for one that then waits."""
+        if self._action.operation == "cancel":
+            return b"null"
+        return _encode(unqualified(peer.id)) if self._action.operation in ("start", "signal") else None
+
+    def _outcome(self, peer: Peer) -> CallPeer:
+        """Return the command for a step that has no effect left to perform."""
+        self._peer = peer
+        if (value := self._immediate_result(peer)) is not None:
+            return self._result(peer, value)
+        if self._view.run_no(peer.id) != peer.no:
+            raise UnknownRun(f"run {unqualified(peer.id)} has been removed")
+        run = self._values.run(peer.no)
+        self._check_not_caller(run)
+        if self._action.operation == "request":
+            return self._reply(peer, run)
+        if run.status not in FINAL:
+            return self._wait(peer, END_TOPIC)
+        if run.status == "succeeded":
+            return self._result(peer, self._view.outputs(run.no) or b"{}")
+        return self._run_failure(run)
+
+    def _wait(self, peer: Peer, topic: int, seen: int = 0) -> CallPeer:
+        if self._arguments.get("poll"):
+            return self.failure(peers.PENDING, f"run {unqualified(peer.id)} has no news yet")
+        return self._new(peer=peer._replace(topic=topic), seen=seen)
+
+    def _reply(self, peer: Peer, run: Run) -> CallPeer:
+        message = self._message(self._values.plan(run.no).plan)
+        assert message is not None
+        id = message.id.removeprefix(REQUEST_PREFIX)
+        interaction = self._calls.interaction
+        if self._text("message_id"):
+            interaction.check_is_repeat(run, id, self._text("name"), message.value)
+        reply = interaction.reply(run.id, id)
+        if reply.status == "pending":
+            return self._wait(peer, request_number(message.id), run.replies)
+        return self._result(peer, escape_json(_encode(reply.result())))
+
+    def _run_failure(self, run: Run) -> CallPeer:
+        run_id = unqualified(run.id)
+        error = run.error and self._values.paths.resolve_error(run.no, run.error)
+        cause = plain_reason(run.reason) if error is None else error.representative().title
+        return self.failure(
+            peers.FAILED,
+            f"run {run_id} {run.status.replace('_', ' ')}: {cause}",
+            f"see `graft show {run_id}`; to continue, retry that run and then this one",
+            flow=unqualified(run.name),
+            status=run.status,
+            reason=run.reason,
+            error=error,
+            exception=self._values.raised(run.no, run.error),
+        )
+
+    def _state(self, peer: Peer, run: Run) -> CallPeer | None:
+        after = self._arguments.get("after")
+        if after is not None:
+            self._check_not_caller(run)
+            if type(after) is not int or not 0 <= after <= run.published:
+                raise RunConflict(f"run {unqualified(run.id)} has not reached version {after!r:.40} of its state")
+            if after == run.published and run.status not in FINAL:
+                return self._wait(peer, STATE_TOPIC, after)
+        messages = set[int]() if after is not None else self._calls.messages_to_react_to(self._key, run)
+        if messages is None:
+            return None
+        state = self._calls.interaction.published(run.id, messages)
+        return self._result(peer, _encode(asdict(evolve(state, fields=escape_input(state.fields)), recurse=False)))
