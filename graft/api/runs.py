@@ -251,6 +251,7 @@ class RunView(RunSummary):
         is_log_empty: True if the run has finished and is known to have no log lines, which saves reading them.
         templates: The plans of the calls among its steps.
         left_out: In a brief view, the number of successful calls omitted from `steps`.
+        exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
     """
 
     params: dict[str, Any]
@@ -270,6 +271,7 @@ class RunView(RunSummary):
     is_log_empty: bool = field(default=False, eq=False)
     templates: tuple[Template, ...] = ()
     left_out: int = 0
+    exception: Any = None
 
     @property
     def signal_warning(self) -> str:

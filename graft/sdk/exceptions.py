@@ -18,6 +18,8 @@ MAX_LISTED: Final = 3  # errors in the message
 class RunFailed(GraftError):
     """A run failed, timed out or was cancelled. The message includes the traceback of the failed step.
 
+    If an async flow has raised an exception, `__cause__` is a copy of it.
+
     Attributes:
         run_id: The id of the run.
         status: `failed`, `timed_out` or `cancelled`.

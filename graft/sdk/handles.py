@@ -9,6 +9,7 @@ from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from graft.api import operations
@@ -22,8 +23,8 @@ from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
 from graft.sdk.calls import call, notify, transfer_directory
-from graft.sdk.messages import Outputs
-from graft.sdk.results import ResultType, import_result_module
+from graft.sdk.messages import Failure, Outputs
+from graft.sdk.results import ResultType, import_result_module, restore_exception
 from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import Decoder
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
     from graft.app.location import Location
+    from graft.sdk.exceptions import RunFailed
     from graft.sdk.loading import LoadedFlow
 
     # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
@@ -86,18 +88,31 @@ class AsyncRun(Generic[R]):
         # The log records of an entered app's tasks have already reached this process's handlers.
         printed = None if self._is_app and apps_at(self._location) else self._printed
         with transfer_directory() if self._location.is_remote else nullcontext() as downloads:
-            outputs = await self._call("result", self.id, seconds, printed, downloads, resume)
-            return await self._waiter.compute(lambda: self._decode(outputs))
+            outcome = await self._call("result", self.id, seconds, printed, downloads, resume)
+            if isinstance(outcome, Failure):
+                raise await self._waiter.compute(lambda: self._with_cause(outcome))
+            return await self._waiter.compute(lambda: self._decode(outcome))
 
     def _decode(self, outputs: Outputs) -> Any:
-        flow, base, pickle = self._flow, outputs.base, outputs.uses_pickle
+        flow = self._flow
+        pickle = outputs.uses_pickle
         if self._location.is_remote:  # only the caller's own flow can opt in to loading a server's pickles
-            base = flow.program.base if flow else Path.cwd()
             pickle = flow is not None and uses_pickle(flow.program.plan)
-        decoder = Decoder(
-            payload_store(outputs.payloads), pickle=pickle, importer=cache(partial(import_result_module, base))
-        )
+        decoder = Decoder(payload_store(outputs.payloads), pickle=pickle, importer=self._importer(outputs.base))
         return (flow.result_type if flow else ResultType.guess(outputs.stored)).restore(outputs.stored, decoder)
+
+    def _with_cause(self, failure: Failure) -> RunFailed:
+        # Stored exceptions contain no pickles, so this decoder refuses them whatever the flow allows.
+        cause = restore_exception(failure.exception, Decoder(importer=self._importer(failure.base)))
+        if cause is not None:
+            failure.error.__cause__ = cause
+        return failure.error
+
+    def _importer(self, base: Path) -> Callable[[str], ModuleType]:
+        """Return the importer of the classes of a run in `base`. A server cannot choose the directory."""
+        if self._location.is_remote:
+            base = self._flow.program.base if self._flow else Path.cwd()
+        return cache(partial(import_result_module, base))
 
     async def status(self) -> str:
         """Return the current status. See `Run.status`."""

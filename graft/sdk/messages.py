@@ -20,6 +20,7 @@ from graft.plan.python_types import ANY, PythonType
 if TYPE_CHECKING:
     from graft.plan import Plan
     from graft.plan.deployment import RunRetention
+    from graft.sdk.exceptions import RunFailed
 
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
@@ -72,6 +73,15 @@ class Outputs:
     payloads: Path
     base: Path
     uses_pickle: bool
+
+
+@frozen
+class Failure:
+    """The error for a run without a result, and what is needed to restore its cause: only the host has the class."""
+
+    error: RunFailed
+    exception: Any  # in stored form, or None
+    base: Path
 
 
 @lru_cache(16)

@@ -168,6 +168,18 @@ def _convert(annotation: Any, value: Any, decoder: Decoder) -> Any:
     return convert_typed(annotation, value, decoder, lambda cls: True)
 
 
+def restore_exception(stored: Any, decoder: Decoder) -> BaseException | None:
+    """Return the exception that an async flow has raised, or None if this process cannot restore it."""
+    from graft.async_flows.values.exception_graphs import rebuild_graph
+    from graft.async_flows.values.seen_classes import SeenClasses
+
+    # This imports and calls the user's code, whose errors must not hide the failure of the run.
+    with suppress(Exception, SystemExit):
+        if stored and "graph" in stored:
+            return rebuild_graph(stored["graph"], decoder, SeenClasses(decoder))
+    return None
+
+
 def import_result_module(base: Path, name: str) -> ModuleType:
     """Import the module of a result's class. If the flow is a file, the host may have another module of that name."""
     file, loaded = source_of(f"{name}:_", base), sys.modules.get(name)

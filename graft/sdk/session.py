@@ -45,7 +45,7 @@ from graft.plan.spilled import is_spilled
 from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.exceptions import RunBlocked, failure_of
-from graft.sdk.messages import Outputs, Program, ReplyKind
+from graft.sdk.messages import Failure, Outputs, Program, ReplyKind
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft_dsl import Compiled
@@ -554,8 +554,8 @@ class Session:
         printed: Counter[str] | None,
         downloads: Path | None,
         resume: bool,
-    ) -> Outputs:
-        """Stream a run's log until it finishes, and return its outputs.
+    ) -> Outputs | Failure:
+        """Stream a run's log until it finishes, and return its outputs or its failure.
 
         `printed` counts the lines to skip by step. If it is None, the log is not sent.
         """
@@ -580,7 +580,7 @@ class Session:
         if view.signal_warning:
             await reply("notice", f"warning: {view.signal_warning}")
         if view.status != "succeeded":
-            raise failure_of(view)
+            return Failure(failure_of(view), view.exception, Path(view.flow_base))
         payloads = downloads or Path(self._location.data, FILES)
         async with self._fetches:
             await download_payloads(self._service, view.outputs, payloads)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from graft.errors import GraftError
+from graft.sdk.exceptions import RunFailed
 
 T = TypeVar("T")
 
@@ -48,7 +49,9 @@ def complete(coroutine: Awaitable[T]) -> T:
         result: T = stop.value
         return result
     except GraftError as error:
-        raise error.with_traceback(None) from None  # its message explains it, and the frames are only plumbing
+        # Its message explains it, and the frames are only plumbing. The cause of a failed run is the user's exception.
+        cause = error.__cause__ if isinstance(error, RunFailed) else None
+        raise error.with_traceback(None) from cause
     raise AssertionError("a blocking call was suspended")
 
 

@@ -332,12 +332,13 @@ class TreeBuilder:
         stored = None if data is None else decode_stored(data)
         outputs = without_hints(stored) if data is not None and may_hold_tags(data) else stored
         unread = run.buffered_answers if run.status in FINAL else ()
+        error = None if run.error is None else self._paths.resolve_error(run.no, run.error)
         return RunView(
             **asdict(head, recurse=False),
             params={} if params is None else mask(plan.root.params, decode_stored(params)),
             outputs=outputs,
             hinted_outputs=None if outputs == stored else stored,
-            error=None if run.error is None else self._paths.resolve_error(run.no, run.error),
+            error=error,
             plan=plan,
             plan_hash=plan_hash(plan) if run.previous_plans else run.plan,
             flow_base=base_directory(run.base),
@@ -349,6 +350,7 @@ class TreeBuilder:
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),
             left_out=self._omitted.get(0, 0),
+            exception=self._values.raised(run.no, error),
         )
 
     def added(self) -> Iterator[AddedNodes]:
