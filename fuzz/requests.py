@@ -152,6 +152,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
         ("Resume", "live", ""),
     ):
         yield name, REQUEST_METHODS[name].request(run_id=run_id, path=path)
+    yield "ResolveAlias", pb.AliasRequest(alias="cart", answer_id="1")
     yield "Step", pb.StepRequest(run_id="live", path="each[1]")
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
     for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts", "Published", "ReadStream"):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 
 from attrs import field, frozen
 
-from graft.plan.calls import signal_text
+from graft.plan.calls import REQUEST_PREFIX, signal_text
 
 if TYPE_CHECKING:
     from graft.plan import Plan
@@ -153,3 +153,10 @@ OPERATIONS: Final[dict[str, type[Operation]]] = {name: record for record, name i
 def operation_name(operation: Operation) -> str:
     """Return the operation's key in `OPERATIONS`."""
     return _NAMES[type(operation)]
+
+
+def answer_id(operation: Operation) -> str:
+    """Return the id under which a run remembers a signal or a request, or "" if there is none."""
+    if isinstance(operation, Request) and operation.id:
+        return REQUEST_PREFIX + operation.id
+    return operation.id if isinstance(operation, Signal) else ""

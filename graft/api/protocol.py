@@ -16,7 +16,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from attrs import evolve
+
+from graft.api.operations import Operation, answer_id
+from graft.plan.peers import ALIAS_PREFIX
 
 if TYPE_CHECKING:
     from graft.api.access import AuditPage, IssuedToken, Receipt, TokenView
@@ -26,7 +31,6 @@ if TYPE_CHECKING:
     from graft.api.interaction import PublishedView, ReplyView, StreamPage
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
-    from graft.api.operations import Operation
     from graft.api.resources import CachedView, QuotaView, ResourceView
     from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (
@@ -45,6 +49,8 @@ if TYPE_CHECKING:
 
 MAX_SUGGESTION_RUNS = 200  # recent runs to search for a suggestion
 
+OperationT = TypeVar("OperationT", bound=Operation)
+
 OnMemberLost = Callable[[str, str], None]
 """A callback that receives the name of a member whose logs are unavailable, and the reason."""
 
@@ -54,7 +60,10 @@ def ignore_lost(member: str, reason: str) -> None:
 
 
 class RunReader(Protocol):
-    """The read-only part of `Service`. Methods that take a run id raise UnknownRun if it does not exist."""
+    """The read-only part of `Service`. Methods that take a run id raise UnknownRun if it does not exist.
+
+    `@NAME` in place of a run id is resolved on each call. Use `run_id_of` first to stay with one run.
+    """
 
     async def list(
         self, limit: int | None = None, *, prefix: str = "", name: str = "", hooks: bool = False
@@ -62,6 +71,7 @@ class RunReader(Protocol):
     def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]: ...
     async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage: ...
     async def live(self) -> Sequence[RunSummary]: ...
+    async def resolve_alias(self, alias: str, answer_id: str = "") -> str: ...
     async def summary(self, run_id: str) -> RunSummary: ...
     async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView: ...
     async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult: ...
@@ -158,3 +168,15 @@ class Service(RunReader, Protocol):
     async def pause_schedule(self, name: str, reason: str = "", *, undo: bool = False) -> None: ...
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]: ...
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str: ...
+
+
+async def run_id_of(reader: RunReader, run: str, answer_id: str = "") -> str:
+    """Return the id of the run that an id or an `@NAME` addresses. For `answer_id`, see `Client.resolve_alias`."""
+    if run.startswith(ALIAS_PREFIX):
+        return await reader.resolve_alias(run.removeprefix(ALIAS_PREFIX), answer_id)
+    return run
+
+
+async def with_run_id(reader: RunReader, operation: OperationT) -> OperationT:
+    """Resolve the `@NAME` of an operation. A repeated signal or request goes to the run that already has it."""
+    return evolve(operation, run_id=await run_id_of(reader, operation.run_id, answer_id(operation)))

@@ -23,6 +23,7 @@ from graft.engine import commands
 from graft.engine.commands import StartRun
 from graft.plan.apps import APPS_SINCE
 from graft.plan.calls import ASYNC_FLOWS_SINCE
+from graft.plan.peers import PEERS_SINCE
 
 
 @attrs.frozen
@@ -44,6 +45,7 @@ RPCS: Final = {
     # Runs
     "get": Rpc("Workflows", "Get"),
     "summary": Rpc("Workflows", "Summary"),
+    "resolve_alias": Rpc("Workflows", "ResolveAlias", since=PEERS_SINCE),
     "step": Rpc("Workflows", "Step"),
     "progress": Rpc("Workflows", "Progress"),
     "published": Rpc("Workflows", "Published", since=ASYNC_FLOWS_SINCE),

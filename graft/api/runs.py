@@ -123,6 +123,7 @@ class StepView:
         cost: The cost of its own finished attempts.
         placement: Why its latest attempt got its member, or "" if no region, price or placement rule was involved.
         call: For a step that an async flow called, the call.
+        other_run: The id of the run that the step has started, messaged or waited for, if any.
     """
 
     path: str
@@ -146,6 +147,7 @@ class StepView:
     cost: float = 0.0
     placement: str = ""
     call: CallView | None = None
+    other_run: str = ""
 
     @property
     def is_suspended(self) -> bool:
@@ -176,6 +178,8 @@ class RunSummary:
             if the run itself failed.
         error_line: If a command failed the run, the line of its output that best explains why.
         app: The app whose workers run it, if any. `release` is the release that it belongs to now.
+        alias: The alias that it was started with, if any. That may name a later run by now.
+        starter: The id of the run whose flow started it, if any.
     """
 
     run_id: str
@@ -197,6 +201,8 @@ class RunSummary:
     error_line: str = ""
     app: str = ""
     release: str = ""
+    alias: str = ""
+    starter: str = ""
 
     @property
     def condition(self) -> str:

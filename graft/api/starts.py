@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,10 @@ class Start:
         no_cache: Ignore cached results.
         retention: A new retention policy for the flow's runs. None leaves it unchanged.
         message: A signal or a request. A new run gets it atomically with its start, and an existing one as usual.
+        alias: A name that successive runs share. If an unfinished run has it, that run is used instead of a new one.
+            `run_id` is then only the id for a run that may be created, and must be a generated one.
+        wait_seconds: How long to wait for the run with the alias to finish, if it has closed the signal in `message`.
+            After that, the start raises RunConflict with the code `signal_closed`.
     """
 
     plan: Plan
@@ -60,6 +65,8 @@ class Start:
     no_cache: bool = False
     retention: RunRetention | None = None
     message: Message | None = None
+    alias: str = ""
+    wait_seconds: float = math.inf
 
 
 def new_run_id(name: str, wall_ms: int, entropy: int) -> str:

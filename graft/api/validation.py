@@ -23,15 +23,25 @@ from graft.plan.params import limit_problems
 from graft.plan.spilled import decode_stored, is_spilled
 from graft.plan.types import convert, render_type
 
+_ID_SYNTAX: Final = "use 1 to 200 letters, digits and . _ : @ + = , -, starting with a letter or a digit"
 MAX_BASE: Final = 4095  # bytes (PATH_MAX on Linux, without the terminator)
 
 
 def validate_run_id(run_id: str) -> str:
     """Return `run_id`, or raise UsageError if it is invalid."""
     if not RUN_ID.fullmatch(run_id):
-        hint = "use 1 to 200 letters, digits and . _ : @ + = , -, starting with a letter or a digit"
-        raise UsageError(f"{run_id[:80]!r} is not a valid run id", hint=hint, fields={"run_id": hint})
+        raise UsageError(f"{run_id[:80]!r} is not a valid run id", hint=_ID_SYNTAX, fields={"run_id": _ID_SYNTAX})
     return run_id
+
+
+def validate_alias(alias: str, run_id: str | None = None) -> str:
+    """Return `alias`, or raise UsageError if it is invalid or the user has also chosen a `run_id`."""
+    if not RUN_ID.fullmatch(alias):
+        raise UsageError(f"{alias[:80]!r} is not a valid alias", hint=_ID_SYNTAX, fields={"alias": _ID_SYNTAX})
+    if run_id:
+        hint = "an id names one run forever, and an alias names successive runs, each with a generated id"
+        raise UsageError("a run cannot be started with both an id and an alias", hint=hint, fields={"alias": hint})
+    return alias
 
 
 def validate_base(base: str) -> str:

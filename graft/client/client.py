@@ -59,7 +59,7 @@ from graft.api.interaction import (
 )
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
-from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.api.protocol import OnMemberLost, ignore_lost, run_id_of, with_run_id
 from graft.api.resources import CachedView, QuotaView, ResourceView
 from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_monitor import RunMonitor
@@ -77,6 +77,7 @@ from graft.api.runs import (
 )
 from graft.api.spilled_values import load_run, load_step
 from graft.api.starts import Message, Start
+from graft.api.validation import validate_alias
 from graft.api.wire import pack, unpack
 from graft.client.addresses import parse_addresses
 from graft.client.asyncio_support import supports_asyncio
@@ -143,6 +144,7 @@ class Client:
     Several parameters recur. `path` identifies a step within a run, such as `deploy/upload[2]`. `reason` is recorded in
     the run's history along with the caller's name. `stale=True` reads the connected member's state without a quorum, so
     the result may be out of date. If you stop iterating over a stream early, close it with `contextlib.aclosing`.
+    A `run_id` may also be `@NAME`, for the run that this alias names when the method is called.
 
     Args:
         *addresses: Members as `HOST:PORT`, or a local socket as `unix:PATH`. Each may be a comma-separated list.
@@ -260,6 +262,7 @@ class Client:
         bundle: Path | str | None = None,
         retention: RunRetention | None = None,
         message: Message | None = None,
+        alias: str = "",
     ) -> str:
         """Start a run, and return its id once the start is durable.
 
@@ -276,16 +279,20 @@ class Client:
             bundle: A local flow directory to upload and use instead of `base`.
             retention: A new retention policy for the flow's runs. None leaves it unchanged.
             message: A signal or a request for the run. A new run gets it atomically with its start.
+            alias: A name that successive runs share, instead of `run_id`. If an unfinished run has it, that run gets
+                the message and its id is returned. If it has closed the signal, this waits to start the next run.
 
         Raises:
             InvalidParams: If `params` does not match the flow's declarations.
-            RunConflict: If a different run has this id, or a concurrency limit rejects the run.
+            RunConflict: If a different run has this id or alias, or a concurrency limit rejects the run.
             UsageError: If another argument is invalid.
         """
+        if alias:
+            validate_alias(alias, run_id)
         if bundle is not None:
             base = (await self.send_bundle(plan, bundle)).base
         start = Start(plan, params or {}, base, run_id, given or {}, excluded, schedule, moment, no_cache, retention)
-        return await self.start_run(evolve(start, message=message))
+        return await self.start_run(evolve(start, message=message, alias=alias))
 
     async def start_flow(
         self,
@@ -294,13 +301,17 @@ class Client:
         *,
         run_id: str | None = None,
         message: Message | None = None,
+        alias: str = "",
     ) -> str:
         """Start the current version of a deployed flow. Otherwise like `start`.
 
         Raises:
             UnknownFlow: If no flow with this name is deployed.
         """
-        return await self.start_run(evolve(await deployed_start(self, name, params or {}, run_id), message=message))
+        if alias:
+            validate_alias(alias, run_id)
+        start = await deployed_start(self, name, params or {}, run_id)
+        return await self.start_run(evolve(start, message=message, alias=alias))
 
     async def start_run(self, start: Start) -> str:
         """Start the run that a `Start` record describes. Otherwise like `start`."""
@@ -344,6 +355,17 @@ class Client:
         """
         run = await self._request("get", run_id=run_id, around=around, brief=brief, references=True, stale=stale)
         return await load_run(run, None if summarize else self.file)
+
+    @remote
+    async def resolve_alias(self, alias: str, answer_id: str = "", *, stale: bool = False) -> str:
+        """Return the id of the run that an alias names: the one that was last started or retried with it.
+
+        Args:
+            answer_id: The id of a signal. If a run with the alias has accepted it, return that run instead.
+
+        Raises:
+            UnknownRun: If no run has the alias.
+        """
 
     @remote
     async def summary(self, run_id: str, *, stale: bool = False) -> RunSummary:
@@ -467,6 +489,7 @@ class Client:
             after: Skip events up to and including this `EventView.seq`.
             step: Include only the events of the step with this path.
         """
+        run_id = await run_id_of(self, run_id)
         async with aclosing(self.event_pages(run_id, after, step=step, stale=stale)) as pages:
             return tuple([event async for page in pages for event in page])
 
@@ -488,6 +511,7 @@ class Client:
             after: Skip events up to and including this `EventView.seq`.
             brief: Allow the service to merge the events of map items. Only local services do so.
         """
+        run_id = await run_id_of(self, run_id)
         request = pb.WatchRequest(run_id=run_id, after=after, read=self._call.consistency(stale))
         watch = Watch(request, self._call.link.superseded.count)
         async with aclosing(self._call.stream(watch.pump, lambda: request.after)) as events:
@@ -496,6 +520,7 @@ class Client:
 
     async def wait(self, run_id: str) -> RunView:
         """Wait until a run finishes or needs user input (see `RunSummary.waiting`), and return it."""
+        run_id = await run_id_of(self, run_id)
         monitor = self._call.monitor = self._call.monitor or RunMonitor(self, self._watch_until_end, self._call.nursery)
         while True:
             await monitor.wait(run_id)
@@ -523,6 +548,7 @@ class Client:
             follow: Keep yielding lines, in order of arrival, until the run finishes.
             lost: Called with the name of each unreachable member, whose latest lines may be missing, and the reason.
         """
+        run_id = await run_id_of(self, run_id)
         request = pb.LogsRequest(run_id=run_id, path=path or "", follow=follow, read=self._call.consistency(stale))
         if len(await self.members(stale=True)) < 2:
             lines = self._call.stream(log_pump(request), lambda: 0)
@@ -572,7 +598,7 @@ class Client:
 
     async def state(self, run_id: str, after: int | None = None) -> PublishedState:
         """Return the fields that a run has published. See `Run.state`, also for `after`."""
-        return to_state(await wait_for_state(self, run_id, after))
+        return to_state(await wait_for_state(self, await run_id_of(self, run_id), after))
 
     async def request(self, run_id: str, name: str, data: Any = None, id: str = "") -> Any:
         """Send a request to an async flow, and wait for its reply. Cancelling the call does not withdraw the request.
@@ -587,11 +613,13 @@ class Client:
             UsageError: If `data` is too large or has the wrong type.
             RunConflict: If the flow ends or restarts without replying, or `id` belongs to a different request.
         """
-        await self.submit(operations.Request(run_id, name, data, id := id or secrets.token_hex(8)))
-        return (await wait_for_reply(self, run_id, id)).result()
+        request = await with_run_id(self, operations.Request(run_id, name, data, id or secrets.token_hex(8)))
+        await self.submit(request)
+        return (await wait_for_reply(self, request.run_id, request.id)).result()
 
     async def stream(self, run_id: str, after: int = 0) -> AsyncGenerator[StreamItem, None]:
         """Yield each item of a run's stream after an offset exactly once, even if members fail, until the run ends."""
+        run_id = await run_id_of(self, run_id)
         while True:
             page = await self.stream_page(run_id, check_after(after), WAIT_SECONDS)
             for item in page.items:
@@ -620,7 +648,7 @@ class Client:
         Args:
             operation: A record from `graft.api.operations`. Each has a shorthand method, such as `cancel`.
         """
-        await submit(self._call, operation)
+        await submit(self._call, await with_run_id(self, operation))
 
     async def cancel(self, run_id: str, path: str | None = None, reason: str = "") -> None:
         """Request cancellation of a run or one of its steps. `finally` steps still run.
@@ -756,13 +784,14 @@ class Client:
         """
         await self.submit(operations.Resume(run_id))
 
-    @remote
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         """Delete up to 1000 finished runs with their history and logs, and return the ids of those that existed.
 
         Raises:
             RunConflict: If any of them is unfinished, in which case none is deleted.
         """
+        run_ids = [await run_id_of(self, run_id) for run_id in run_ids]
+        return tuple(await self._request("remove", run_ids=run_ids, reason=reason))
 
     @remote
     async def save_receipt(self, key: str, receipt: Receipt, *, release: bool = False) -> Receipt:

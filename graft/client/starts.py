@@ -20,18 +20,20 @@ import trio
 from attrs import define, field, frozen
 
 from graft.api.channels import acquire, put, take
+from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
 from graft.api.starts import Message, Start, new_run_id
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
 from graft.client.streams import first_error
-from graft.errors import GraftError, Rejected, Unreachable, UsageError, too_old
+from graft.errors import ErrorCode, GraftError, Rejected, RunConflict, Unreachable, UsageError, too_old
 from graft.plan import Plan, encode
 from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import ASYNC_FLOWS_SINCE
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
+from graft.plan.peers import PEERS_SINCE
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
@@ -51,11 +53,13 @@ class _PendingStart:
     deadline: float
     done: trio.Event = field(factory=trio.Event)
     error: GraftError | None = None
+    aliased_id: str = ""
 
-    def end(self, error: GraftError | None) -> None:
+    def end(self, error: GraftError | None, aliased_id: str = "") -> None:
         """Set the outcome, unless there already is one."""
         if not self.done.is_set():
             self.error = error
+            self.aliased_id = aliased_id
             self.done.set()
 
 
@@ -79,8 +83,8 @@ class StartStream:
         """Return whether the request can use the stream. Replies are matched by run id, so it must be unique."""
         return request.run_id not in self._pending and request.ByteSize() < LARGE_BYTES
 
-    async def start(self, request: pb.StartRequest) -> None:
-        """Wait until the run is durable. Raises the same errors as the `Start` RPC."""
+    async def start(self, request: pb.StartRequest) -> str:
+        """Return the id of the run once it is durable. Raises the same errors as the `Start` RPC."""
         pending = self._pending[request.run_id] = _PendingStart(trio.current_time() + self._seconds)
         self._is_used = True
         self._unsent += frame(request.SerializeToString())
@@ -95,6 +99,7 @@ class StartStream:
             del self._pending[request.run_id]
         if pending.error is not None:
             raise pending.error
+        return pending.aliased_id or request.run_id
 
     async def _run(self) -> None:
         error: GraftError = self._unreachable("the stream has ended")
@@ -158,7 +163,7 @@ class StartStream:
         self._replied_at = trio.current_time()
         pending = self._pending.get(reply.run_id)
         if pending is not None:  # otherwise the caller was cancelled or timed out
-            pending.end(start_error(reply))
+            pending.end(start_error(reply), reply.aliased_id)
 
 
 @frozen
@@ -221,6 +226,7 @@ class StartRequests:
             no_cache=start.no_cache,
             retention=retention_message(start.retention),
             message=None if start.message is None else _start_message(start.message),
+            alias=start.alias,
         )
 
     async def start(self, calls: ClientCalls, start: Start) -> str:
@@ -228,8 +234,24 @@ class StartRequests:
         await self._check_version(calls, start)
         request = self.request(await upload_start(calls, start) if is_oversized(start) else start)
         request.environment = calls.environment
+        deadline = trio.current_time() + start.wait_seconds
+        send = self._send
+        while True:
+            try:
+                return await send(calls, request)
+            except RunConflict as error:
+                remaining = deadline - trio.current_time()
+                if not start.alias or error.code != ErrorCode.SIGNAL_CLOSED or remaining <= 0:
+                    raise
+            # The run with the alias has closed the signal. The member waits for its end, but only for a limited time.
+            request.wait_seconds = min(remaining, WAIT_SECONDS)
+            send = self._send_and_wait
 
-        async def attempt(channel: Channel, _: int) -> None:
+    async def _send_and_wait(self, calls: ClientCalls, request: pb.StartRequest) -> str:
+        return str((await calls.long_poll("Workflows", "Start", request)).run_id)
+
+    async def _send(self, calls: ClientCalls, request: pb.StartRequest) -> str:
+        async def attempt(channel: Channel, _: int) -> str:
             may_stream = request.plan_hash in self._sent and not calls.environment
             stream = self._stream_over(channel, calls) if may_stream else None
             if stream is not None and stream.accepts(request):
@@ -238,30 +260,32 @@ class StartRequests:
                 except Rejected as error:
                     if error.reason not in ("unknown_plan", "too_many_streams"):
                         raise
-            await self._call_start(channel, request, calls.seconds)
+            return await self._call_start(channel, request, calls.seconds)
 
-        await calls.link.retry(attempt)
+        run_id = await calls.link.retry(attempt)
         self._acknowledged_at = trio.current_time()
         self._sent.add(request.plan_hash)
-        return request.run_id
+        return run_id
 
     async def _check_version(self, calls: ClientCalls, start: Start) -> None:
-        """Raise Rejected if an older member would ignore the message, or take the base of an app for a directory."""
+        """Raise Rejected if an older member would ignore the message or the alias, or not know an app's base."""
         since = 0 if start.message is None else ASYNC_FLOWS_SINCE
         if split_app_base(str(start.base)) is not None:
             since = APPS_SINCE
+        if start.alias:
+            since = PEERS_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:
             raise too_old(self._version, since)
 
-    async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> None:
+    async def _call_start(self, channel: Channel, request: pb.StartRequest, seconds: float) -> str:
         """Make a unary call. Repeat it if it times out while other starts succeed, since the member is only busy."""
         while True:
             sent_at = trio.current_time()
             try:
-                await channel.call("Workflows", "Start", request, timeout=seconds)
-                return
+                reply = await channel.call("Workflows", "Start", request, timeout=seconds)
+                return str(reply.run_id) if request.alias else request.run_id
             except Unreachable:
                 has_timed_out = trio.current_time() >= sent_at + seconds
                 if not (has_timed_out and self._acknowledged_at > sent_at):
@@ -353,7 +377,7 @@ class StartQueue:
                 del self._pending[reply.run_id]
             self.done += 1
             self._window.release()
-            await put(send, Started(reply.run_id, error))
+            await put(send, Started(reply.aliased_id or reply.run_id, error))
 
     async def _next(self) -> pb.StartRequest:
         """Return the next unsent request. Raises StopAsyncIteration."""

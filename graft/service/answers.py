@@ -9,12 +9,14 @@ import msgspec
 from graft.engine.driver.state.answers import check_data, check_may_answer, encode_payload, form_answer
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.view import StateView
 from graft.engine.graph import level_in
-from graft.engine.records import NONE, Run
+from graft.engine.records import NONE, Run, answer_key, digest
 from graft.errors import RunConflict, UsageError, unknown_step
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
 from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.spilled import INLINE_BYTES
 from graft.plan.tags import escape_input
 from graft.statuses import FINAL
 
@@ -30,6 +32,22 @@ class WaitAnswer(msgspec.Struct, frozen=True):
     value: bytes | None
     signal: str = ""
     id: str = ""
+
+
+def has_answer(view: StateView, run: Run, id: str) -> bool:
+    """Return whether a run has accepted an answer with this id, whose sender may have lost the response."""
+    return bool(id) and view.get("keys", answer_key(run.no, digest(id.encode()))) is not None
+
+
+def check_size(signal: str, value: bytes, max_result_bytes: int | None) -> None:
+    """Raise UsageError if the payload of an answer or a request is too large."""
+    noun = "answer"
+    limit = max_result_bytes or INLINE_BYTES
+    if signal.startswith(REQUEST_PREFIX):
+        noun = "request"
+        limit = min(limit, INLINE_BYTES)
+    if len(value) > limit:
+        raise UsageError(f"the {noun} has {len(value)} bytes; the limit is {limit}")
 
 
 class AnswerValidator:

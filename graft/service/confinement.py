@@ -16,7 +16,7 @@ from graft.plan import Plan
 
 T = TypeVar("T")
 
-_RUN: Final = ("run_id", "name", "schedule")
+_RUN: Final = ("run_id", "name", "schedule", "alias", "starter")
 QUALIFIED_FIELDS: Final = {
     "AddedNodes": ("plan",),
     "AppView": ("name",),

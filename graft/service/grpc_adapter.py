@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 
 from graft.api.deployments import Deploy
 from graft.api.inspection import INSPECTIONS, LogQuery, LogSlice
+from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.membership import Membership
 from graft.api.operations import OPERATIONS, Cancel, Operation, Resume, Retry
 from graft.api.plans import decode_untrusted_plan
@@ -183,6 +184,8 @@ class _StartHandlers:
             no_cache=request.no_cache,
             retention=_retention(request),
             message=_start_message(request),
+            alias=request.alias,
+            wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
         return await service.start_run(start, None if has_validators(start.plan) else request.plan_hash or None)
 
@@ -190,7 +193,8 @@ class _StartHandlers:
         """Return an error in the reply, so that it does not end the stream."""
         try:
             run_id = await self.start(service, request)
-            return pb.StartReply(run_id=request.run_id or run_id)  # as sent, since the client matches replies by it
+            # The id is returned as it was sent, since the client matches replies by it.
+            return pb.StartReply(run_id=request.run_id or run_id, aliased_id=request.alias and run_id)
         except GraftError as error:
             return pb.StartReply(run_id=request.run_id, error=encode_error(error))
 

@@ -23,7 +23,14 @@ from graft.api.blob_fetch import Fetch, fetch_all, no_fetch
 from graft.api.bundles import bundle_base, is_directory_base, reads_files
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.spilled_values import is_oversized, spill_start
-from graft.api.validation import check_nodes, validate_base, validate_params, validate_run_id, validate_schedules
+from graft.api.validation import (
+    check_nodes,
+    validate_alias,
+    validate_base,
+    validate_params,
+    validate_run_id,
+    validate_schedules,
+)
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.state.paths import split_item
 from graft.engine.operations.interaction import request_number
@@ -161,11 +168,11 @@ class LocalService(StateReader):
 
     def cursor_of(self, run_id: str) -> int:
         """Return the `scan` cursor that selects the runs older than `run_id`."""
-        return self._runs.number_of(self._stored(run_id))
+        return self._runs.number_of(self._stored_run(run_id))
 
     async def stored_step(self, run_id: str, path: str) -> StepResult:
         """Like `step`, with references in place of spilled values, so that it fits in a response."""
-        step = self._runs.step_result(self._stored(run_id), path)
+        step = self._runs.step_result(self._stored_run(run_id), path)
         if step.out is None or len(step.out) <= MAX_ENTRY_BYTES or not self._runs.may_spill:
             return step
         return evolve(step, out=await trio.to_thread.run_sync(spill, step.out, self.bundles.store_value))  # of a map
@@ -181,13 +188,14 @@ class LocalService(StateReader):
         return [self._runs.capacity]
 
     async def progress(self, run_id: str) -> Sequence[StepProgress]:
-        return self._runs.progress(self._stored(run_id))
+        return self._runs.progress(self._stored_run(run_id))
 
     async def workers(self) -> Sequence[WorkerView]:
         return self._runs.workers(self.namespace)
 
     async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
-        read = partial(self._runs.interaction.reply, self._stored(run_id), id)
+        run_id = self._local(self._stored_run(run_id, REQUEST_PREFIX + id))
+        read = partial(self._runs.interaction.reply, self._stored_run(run_id), id)
         await self._wait_for(
             run_id, request_number(REQUEST_PREFIX + id), lambda: read().status != "pending", wait_seconds
         )
@@ -195,7 +203,7 @@ class LocalService(StateReader):
 
     async def _wait_until(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
         with trio.move_on_after(seconds):
-            await self._runs.wait_announced(self._stored(run_id), topic, is_ready)
+            await self._runs.wait_announced(self._stored_run(run_id), topic, is_ready)
 
     async def _catch_up(self) -> None:
         await self.read_barrier(lease=False)
@@ -204,7 +212,9 @@ class LocalService(StateReader):
         return visible_inbox(await super().inbox(), self._roles)
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
-        events = self._runs.watch(self._stored(run_id), after, gather_seconds=self._watch_batch_seconds, brief=brief)
+        events = self._runs.watch(
+            self._stored_run(run_id), after, gather_seconds=self._watch_batch_seconds, brief=brief
+        )
         return localize_stream(self.namespace, events)
 
     async def file(self, sha256: str, offset: int = 0, *, fetch: bool = True) -> AsyncGenerator[bytes, None]:
@@ -221,7 +231,7 @@ class LocalService(StateReader):
             yield chunk
 
     def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
-        view, stored_id = super().stored_run(run_id, around, brief=brief), self._stored(run_id)
+        view, stored_id = super().stored_run(run_id, around, brief=brief), self._stored_run(run_id)
         if view.status not in FINAL or not self._runs.is_standalone:
             return view
         has_log = LogStore(self._runs.log_directory).paths(stored_id) or self._runs.log_chunks(stored_id)
@@ -231,7 +241,7 @@ class LocalService(StateReader):
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the lines of the attempts that ran on this member. A sole member adds those of former members."""
-        run_id = self._stored(run_id)
+        run_id = self._stored_run(run_id)
         store = LogStore(self._runs.log_directory)
         lines = await self._archived(run_id, path, self._serves_logs_of)
         is_merged = not follow and (path is not None or len(store.paths(run_id)) <= MAX_MERGED_LOGS)
@@ -258,7 +268,7 @@ class LocalService(StateReader):
         self, run_id: str, path: str | None, except_members: Collection[str]
     ) -> AsyncGenerator[LogLine, None]:
         """Yield the archived lines of the members that a client cannot read from."""
-        lines = await self._archived(self._stored(run_id), path, lambda member: member not in except_members)
+        lines = await self._archived(self._stored_run(run_id), path, lambda member: member not in except_members)
         while batch := await _next_batch(lines):
             for line in batch:
                 yield line
@@ -282,7 +292,7 @@ class LocalService(StateReader):
         """Return one slice, of the lines that `logs` or `archived_logs` would yield."""
         from graft.worker.logs.slices import read_slice
 
-        query = evolve(query, run_id=self._stored(query.run_id))
+        query = evolve(query, run_id=self._stored_run(query.run_id))
         others, store = query.archived_except, LogStore(self._runs.log_directory)
         selects = (lambda member: member not in others) if others else self._serves_logs_of
         chunks = await self._archived_chunks(query.run_id, selects)
@@ -318,6 +328,10 @@ class LocalService(StateReader):
         named = frozenset(start.params)
         params = validate_params(plan, start.params)
         start = evolve(start, plan=plan, params=params, run_id=run_id, schedule=self._stored(start.schedule))
+        if start.alias:
+            start = evolve(start, alias=self._stored(validate_alias(start.alias)))
+        if start.alias and start.message is not None:
+            await self._catch_up()  # The message goes straight to a run that this member believes to have the alias.
         await self._accept_base(start.base)
         if split_app_base(str(start.base)) is None:  # An app's flow uses none of the members' executors.
             await self._check_plan(start.plan, start.base, start.run_id or "")
@@ -334,7 +348,7 @@ class LocalService(StateReader):
 
     async def submit(self, operation: Operation) -> None:
         runs, user, roles = await self._current_runs(), self._user, self._roles
-        operation = evolve(operation, run_id=self._stored(operation.run_id))
+        operation = evolve(operation, run_id=self._stored_run(operation.run_id, operations.answer_id(operation)))
         match operation:
             case operations.Resume(run_id):
                 self._check_flow_directory(run_id)
@@ -376,7 +390,7 @@ class LocalService(StateReader):
         if plan is not None:
             plan = self._confine(plan)
             await self._accept_base(base)
-        return self._local(await runs.check_run(self._stored(run_id), plan, base))
+        return self._local(await runs.check_run(self._stored_run(run_id), plan, base))
 
     def _check_flow_directory(self, run_id: str) -> None:
         """Raise RunConflict if the flow directory is gone, because the next step would fail and trigger compensation.
@@ -394,7 +408,7 @@ class LocalService(StateReader):
 
     async def remove(self, run_ids: Sequence[str], reason: str = "") -> Sequence[str]:
         runs = await self._current_runs()
-        return self._local(await runs.remove([*map(self._stored, run_ids)], reason, by=self._user))
+        return self._local(await runs.remove([*map(self._stored_run, run_ids)], reason, by=self._user))
 
     @property
     def token_operations(self) -> TokenOperations:

@@ -19,6 +19,7 @@ from graft.api.spilled_values import load_run, load_step, load_value
 from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
+from graft.plan.peers import ALIAS_PREFIX
 from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
 
@@ -49,7 +50,7 @@ R = TypeVar("R", "RunSummary", "RunView")
 class StateReader(ABC):
     """The methods of `RunReader` that need only the replicated state. `now` returns Unix time in milliseconds.
 
-    It is confined to `namespace`: every name in a request must pass through `_stored`.
+    It is confined to `namespace`: every name in a request must pass through `_stored` or `_stored_run`.
     """
 
     def __init__(self, history: RunReader, now: Callable[[], int], namespace: str = DEFAULT_NAMESPACE) -> None:
@@ -58,6 +59,12 @@ class StateReader(ABC):
 
     def _stored(self, name: str) -> str:
         return stored_name(self.namespace, name)
+
+    def _stored_run(self, run: str, answer_id: str = "") -> str:
+        """Return the stored id of the run that an id or an `@NAME` addresses."""
+        if run.startswith(ALIAS_PREFIX):
+            return self._history.resolve_alias(self._stored(run.removeprefix(ALIAS_PREFIX)), answer_id)
+        return self._stored(run)
 
     def _local(self, response: T) -> T:
         return localize(self.namespace, response)
@@ -109,26 +116,31 @@ class StateReader(ABC):
         stopped_at = self._stopped_at()
         return [_mark(stopped_at, run) for run in self._local(self._history.live_runs(self.namespace))]
 
+    async def resolve_alias(self, alias: str, answer_id: str = "") -> str:
+        return self._local(self._stored_run(ALIAS_PREFIX + alias, answer_id))
+
     async def summary(self, run_id: str) -> RunSummary:
-        return _mark(self._stopped_at(), self._local(self._history.summary(self._stored(run_id))))
+        return _mark(self._stopped_at(), self._local(self._history.summary(self._stored_run(run_id))))
 
     def is_finished(self, run_id: str) -> bool:
-        return self._history.status(self._stored(run_id)) in FINAL
+        return self._history.status(self._stored_run(run_id)) in FINAL
 
     async def get(self, run_id: str, *, around: str = "", brief: bool = False, summarize: bool = False) -> RunView:
         return await load_run(self.stored_run(run_id, around, brief=brief), None if summarize else self.file)
 
     def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         """Like `get`, with references in place of spilled values."""
-        return _mark(self._stopped_at(), self._local(self._history.run_view(self._stored(run_id), around, brief=brief)))
+        return _mark(
+            self._stopped_at(), self._local(self._history.run_view(self._stored_run(run_id), around, brief=brief))
+        )
 
     async def inspect(self, query: Inspection[T]) -> T:
         from graft.api.inspection import AssessmentQuery, OutlineQuery
 
         if isinstance(query, AssessmentQuery):
             now = self._now() if self._stopped_at() is None else None
-            return cast("T", await self._history.assess(self._stored(query.run_id), now))
-        stored = evolve(cast("Any", query), run_id=self._stored(query.run_id))
+            return cast("T", await self._history.assess(self._stored_run(query.run_id), now))
+        stored = evolve(cast("Any", query), run_id=self._stored_run(query.run_id))
         stopped_at, result = self._stopped_at(), self._local(await self._history.inspect(stored))
         if isinstance(query, OutlineQuery):
             view = _mark(stopped_at, result.view) if query.at is None else result.view
@@ -136,28 +148,31 @@ class StateReader(ABC):
         return cast("T", result)
 
     async def step(self, run_id: str, path: str, *, summarize: bool = False) -> StepResult:
-        return await load_step(self._history.step_result(self._stored(run_id), path), None if summarize else self.file)
+        return await load_step(
+            self._history.step_result(self._stored_run(run_id), path), None if summarize else self.file
+        )
 
     async def output(self, run_id: str, path: str) -> Any:
-        return await load_value(self._history.stored_output(self._stored(run_id), path), self.file)
+        return await load_value(self._history.stored_output(self._stored_run(run_id), path), self.file)
 
     async def stored_result(self, run_id: str, path: str = "") -> bytes:
         from graft.api.inspection import OutlineQuery
 
         if path:
-            return self._history.step_result(self._stored(run_id), path).out or b"null"
-        return msgspec.json.encode((await self._history.inspect(OutlineQuery(self._stored(run_id)))).view.outputs)
+            return self._history.step_result(self._stored_run(run_id), path).out or b"null"
+        return msgspec.json.encode((await self._history.inspect(OutlineQuery(self._stored_run(run_id)))).view.outputs)
 
     @abstractmethod
     def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
         """Yield the contents of a stored file from `offset` on."""
 
     async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
+        run_id = self._local(self._stored_run(run_id))
         await self._wait_beyond(run_id, STATE_TOPIC, after, wait_seconds)
-        messages = self._history.interaction.unseen_messages(self._stored(run_id))
+        messages = self._history.interaction.unseen_messages(self._stored_run(run_id))
         if not after and not wait_seconds:
             await self._wait_for_reaction(run_id, messages)
-        return self._history.interaction.published(self._stored(run_id), messages)
+        return self._history.interaction.published(self._stored_run(run_id), messages)
 
     async def _wait_for_reaction(self, run_id: str, messages: set[int]) -> None:
         """Give a run's flows a limited time to react to their start and to `messages`.
@@ -168,19 +183,20 @@ class StateReader(ABC):
         deadline = self._now() + REACTION_SECONDS * 1000
 
         def is_ready() -> bool:
-            return not self._history.interaction.is_reacting(self._stored(run_id), messages)
+            return not self._history.interaction.is_reacting(self._stored_run(run_id), messages)
 
         with suppress(RunConflict):  # no process is running it
             while not is_ready() and self._now() < deadline:
                 await self._wait_until(run_id, STATE_TOPIC, is_ready, REACTION_POLL_SECONDS)
 
     async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
+        run_id = self._local(self._stored_run(run_id))
         await self._wait_beyond(run_id, STREAM_TOPIC, after, wait_seconds)
-        return self._history.interaction.stream_page(self._stored(run_id), after)
+        return self._history.interaction.stream_page(self._stored_run(run_id), after)
 
     async def _wait_beyond(self, run_id: str, topic: int, after: int, seconds: float) -> None:
         """Wait until the version of a run's state or the end of its stream exceeds `after`, or the run finishes."""
-        stored_id = self._stored(run_id)
+        stored_id = self._stored_run(run_id)
 
         def position() -> tuple[int, bool]:
             run = self._history.interaction.run(stored_id)
@@ -207,28 +223,28 @@ class StateReader(ABC):
         """Wait until recent writes are visible."""
 
     async def map_items(self, run_id: str, path: str) -> MapView | None:
-        return self._history.map_items(self._stored(run_id), path)
+        return self._history.map_items(self._stored_run(run_id), path)
 
     async def events(self, run_id: str, after: int = 0, *, step: str = "") -> Iterable[EventView]:
         if step:
-            events = self._history.step_events(self._stored(run_id), step)
+            events = self._history.step_events(self._stored_run(run_id), step)
             return [self._local(event) for event in events if event.seq > after]
-        return map(self._local, self._history.events(self._stored(run_id), after))
+        return map(self._local, self._history.events(self._stored_run(run_id), after))
 
     async def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
         yield await self.events(run_id)
 
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
-        return self._history.artifacts(self._stored(run_id))
+        return self._history.artifacts(self._stored_run(run_id))
 
     async def inbox(self) -> Sequence[InboxItem]:
         return self._local(self._history.inbox(self._now(), self.namespace))
 
     async def replay_outline(self, run_id: str) -> ReplayOutline:
-        return self._history.replays.outline(self._stored(run_id))
+        return self._history.replays.outline(self._stored_run(run_id))
 
     async def trial_input(self, run_id: str, scope: int, start: int) -> TrialInput:
-        return self._history.replays.trial_input(self._stored(run_id), scope, start)
+        return self._history.replays.trial_input(self._stored_run(run_id), scope, start)
 
     async def resources(self) -> Sequence[ResourceView]:
         return self._local(self._history.resources(self.namespace))

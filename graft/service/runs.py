@@ -2,39 +2,33 @@
 
 from __future__ import annotations
 
-import itertools
 import secrets
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 import trio
-from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
-from graft.api.bundles import absolute_base, bundle_base
+from graft.api.bundles import bundle_base
 from graft.api.deployments import DeploymentView, WorkerView
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
-from graft.api.starts import Message, Start, new_run_id
+from graft.api.starts import Message, Start
 from graft.api.validation import check_upgrade_base
 from graft.engine.commands import (
     AnswerWait,
-    AppendAudit,
     CancelRun,
     ChooseKeys,
     ClearRun,
-    FirstSignal,
     ForgetResults,
     MoveRun,
     PauseRun,
     ResolveStep,
     RetryRun,
-    StartRun,
     UnpauseRun,
     UpgradeRun,
 )
@@ -42,34 +36,24 @@ from graft.engine.driver.environment import Capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_payload, request_id, signal_name
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_of
-from graft.engine.driver.state.evaluation import concurrency_key
-from graft.engine.driver.state.paths import split_item
-from graft.engine.driver.state.reasons import plain_reason
-from graft.engine.driver.state.repeated_starts import has_params
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
-from graft.engine.engine import request_digest
 from graft.engine.failover import CHOSEN, NO_CHOICE
-from graft.engine.graph import plan_graph
-from graft.engine.operations.answers import TOO_LATE, waiting_step
-from graft.engine.records import NONE, Run, Step, answer_key, digest
+from graft.engine.operations.answers import CLOSED, TOO_LATE, TOO_MANY, waiting_step
+from graft.engine.records import NONE, Run, Step
 from graft.engine.registries.triggers import pinned_runs
-from graft.engine.scheduler.admission import EXISTS, KEY_HELD
+from graft.engine.scheduler.admission import KEY_HELD
 from graft.engine.state import State
 from graft.engine.steps import RESTART
 from graft.errors import ErrorCode, RunConflict, UsageError, too_old, unknown_step
 from graft.namespaces import DEFAULT_NAMESPACE
-from graft.plan import Plan, plan_hash
-from graft.plan.apps import APPS_SINCE, split_app_base
-from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, REQUEST_PREFIX, choose_keys_hint, is_async, is_function
+from graft.plan import Plan
+from graft.plan.apps import split_app_base
+from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import names_of
-from graft.plan.placement import external_executors
-from graft.plan.spilled import INLINE_BYTES
 from graft.plan.undo_blocks import undone_path
-from graft.plan.validators import has_validators, without_validators
-from graft.service.answers import AnswerValidator, WaitAnswer
+from graft.service.answers import AnswerValidator, WaitAnswer, check_size, has_answer
 from graft.service.attribution import format_attribution
-from graft.service.audit.context import START_RECORDER
 from graft.service.deployments import DeploymentOperations
 from graft.service.maintenance.blob_claims import enable_namespaces
 from graft.service.maintenance.quotas import Quotas
@@ -83,6 +67,7 @@ from graft.service.receipts import Receipts
 from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
 from graft.service.resolution import DID, DID_NOT, REMAINING_STEPS, validate_resolution
 from graft.service.schedules import ScheduleOperations
+from graft.service.starts import StartOperations
 from graft.service.upgrades import (
     called_plans,
     check_approvals,
@@ -106,11 +91,6 @@ BURST_DELAY_FACTOR: Final = 5
 SAFE_REUSE_SINCE: Final = 11  # the cluster version whose rules drop stale answers and never undo reused results
 
 
-def _id_suffixes() -> Iterator[int]:
-    """Count from a random number, drawn on first use. Independent draws collide in a burst of starts."""
-    yield from itertools.count(secrets.randbits(20))
-
-
 class Runs(RunReader):
     """The runs of one member. Its methods are public API, as `graft.Cluster.runs`, and run on its Trio thread.
 
@@ -127,7 +107,7 @@ class Runs(RunReader):
         self.confine = self._plans.confine
         self.receipts = Receipts(host)
         self.quotas = Quotas(host)
-        self._id_suffixes = _id_suffixes()
+        self._starts = StartOperations(host, self._plans, self._deliver)
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
         self.schedule_operations = ScheduleOperations(host, self._plans, self.start_run)
@@ -209,103 +189,15 @@ class Runs(RunReader):
         """Start a run, and return its id once the start is durable. `hash` is the plan's hash, if known.
 
         Repeating a start returns the existing run. Raises RunConflict if the id belongs to a different one.
+        With an alias, it returns the unfinished run that has the alias, if there is one.
         A nonzero `backfill` queues the run until fewer than that many backfill runs of its schedule are active.
         `named` lists the params that the caller gave, if defaults have been added to those of `start`.
         """
-        self._check_app_start(start)
-        hash = self._plans.hash_of(start.plan) if hash is None else hash
-        message = start.message and evolve(start.message, id=start.message.id or secrets.token_hex(8))
-        first_signal = message and self._first_signal(start.plan, message, by)
-        await self._plans.ensure_registered(start.plan, hash, start.retention)
-        command = replace(self._start_command(start, hash), first_signal=first_signal)
-        if self._host.driver.version >= AppendAudit.since_version:
-            record = START_RECORDER.get()
-            command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
-        if backfill:
-            command = replace(command, backfill=backfill, decided=())
-        applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
-        if applied.refused == EXISTS:
-            if not self._repeats_app_start(command, start, start.params if named is None else named):
-                self._check_is_duplicate(command, start)
-            if message is not None:
-                deliver = self.request if message.is_request else self.signal
-                await deliver(command.run_id, message.name, message.data, message.id, by=by)
-        elif applied.refused is not None:
-            hint = (
-                "`graft resources` shows which runs hold the key" if start.plan.root.concurrency is not None else None
-            )
-            raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
-        else:
-            for observer in self._host.observers:
-                observer.run_started(command.run_id)
-        return command.run_id
+        return await self._starts.start(start, hash, backfill, by, start.params if named is None else named)
 
-    def _check_app_start(self, start: Start) -> None:
-        """Raise Rejected if the cluster is too old for an app's run, or UsageError if its workers could not run it."""
-        if (release := split_app_base(str(start.base))) is None:
-            return
-        if self._host.driver.version < APPS_SINCE:
-            raise too_old(self._host.driver.version, APPS_SINCE)
-        if executors := external_executors(start.plan):
-            raise UsageError(
-                f"the flow {start.plan.name} belongs to the app {release.app}, so it cannot use the executor "
-                f"`{min(executors)}`",
-                hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
-            )
-
-    def _repeats_app_start(self, command: StartRun, start: Start, named: Collection[str]) -> bool:
-        """Return whether the existing run has the same app, flow and `named` params. Its plan may be another."""
-        if (requested := split_app_base(command.base)) is None:
-            return False
-        run = self._run(command.run_id)
-        existing = split_app_base(run.base)
-        if existing is None or existing.app != requested.app or run.name != start.plan.stored_name:
-            return False
-        return has_params(self._view.params(run.no, 0), start.plan, command.params, named)
-
-    def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
-        name = signal_name(plan, message.name, message.data, is_request=message.is_request)
-        self._check_size(name, value := encode_payload(message.data))
-        id = request_id(message.id) if message.is_request else message.id
-        return FirstSignal(id, name, value, f"sent {format_attribution(by)}")
-
-    def _start_command(self, start: Start, hash: str) -> StartRun:
-        host, plan = self._host, start.plan
-        ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
-        nodes, items = _split_results(plan, start.given)
-        run_id = start.run_id or new_run_id(plan.stored_name, host.environment.clock.wall(), next(self._id_suffixes))
-        params = msgspec.json.encode(self._values.encrypt_params(run_id, plan.root, start.params))
-        graph = host.engine.state.plans.get(hash) if host.driver.version >= StartRun.field_versions["decided"] else None
-        return StartRun(
-            run_id,
-            hash,
-            params,
-            absolute_base(start.base),
-            tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
-            tuple(sorted(ordinals[name] for name in start.excluded)),
-            tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
-            concurrency_key(plan, run_id, start.params, host.environment.clock.wall()),
-            start.schedule,
-            start.moment,
-            start.no_cache and has_cache(plan),
-            host.orchestrator.decider.decide_initial(graph, run_id, params) if graph is not None else (),
-            (host.driver.leader or "")
-            if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
-            else "",
-            **host.stamp(),
-        )
-
-    def _check_is_duplicate(self, command: StartRun, start: Start) -> None:
-        """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
-        forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
-        if has_validators(start.plan):
-            forms += [replace(form, plan=plan_hash(without_validators(start.plan))) for form in forms]
-        if self._run(command.run_id).request not in map(request_digest, forms):
-            raise RunConflict(
-                f"run {command.run_id} already exists with a different flow or different params",
-                hint=f"choose another --id, or see it with `graft show {command.run_id}`",
-                fields={"run_id": "another run has this id, with a different flow or different params"},
-            )
+    async def _deliver(self, run_id: str, message: Message, by: str) -> None:
+        send = self.request if message.is_request else self.signal
+        await send(run_id, message.name, message.data, message.id, by=by)
 
     async def watch(
         self, run_id: str, after: int = 0, *, gather_seconds: float = 0.0, brief: bool = False
@@ -590,7 +482,7 @@ class Runs(RunReader):
     ) -> None:
         """Approve a step, even before it starts waiting. Repeating an `id` has no effect."""
         run = self._run(run_id)
-        if self._has_answer(run, id):
+        if has_answer(self._view, run, id):
             return
         answer = self._answers.approval(run, path, data, by, roles)
         await self._answer(run, answer, id, f"approved {format_attribution(by, reason)}")
@@ -607,7 +499,7 @@ class Runs(RunReader):
     ) -> None:
         """Reject an approval, so that its step fails with the error type `rejected`."""
         run = self._run(run_id)
-        if self._has_answer(run, id):
+        if has_answer(self._view, run, id):
             return
         answer = self._answers.rejection(run, path, by, roles)
         await self._answer(run, answer, id, f"rejected {format_attribution(by, reason)}")
@@ -619,7 +511,7 @@ class Runs(RunReader):
     async def request(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
         """Send a request, whose reply `interaction.reply` returns. Raises RunConflict if `id` had other data."""
         run, id = self.interaction.run(run_id), id or secrets.token_hex(8)
-        if not self._has_answer(run, answer_id := request_id(id)):
+        if not has_answer(self._view, run, answer_id := request_id(id)):
             await self._send(run, name, data, answer_id, by, is_request=True)
         self.interaction.check_is_repeat(run, id, name, encode_payload(data))  # another may have been faster
 
@@ -641,20 +533,9 @@ class Runs(RunReader):
         answer = self._answers.signal_to(self._key(run, path), path, data)
         await self._answer(run, answer, answer.id, f"sent {format_attribution(by)}")
 
-    def _has_answer(self, run: Run, id: str) -> bool:
-        """Return whether the run has accepted an answer with this id, whose sender may have lost the response."""
-        return bool(id) and self._host.view.get("keys", answer_key(run.no, digest(id.encode()))) is not None
-
-    def _check_size(self, signal: str, value: bytes) -> None:
-        limit, is_request = self._host.max_result_bytes or INLINE_BYTES, signal.startswith(REQUEST_PREFIX)
-        if len(value) > (limit := min(limit, INLINE_BYTES) if is_request else limit):
-            raise UsageError(
-                f"the {'request' if is_request else 'answer'} has {len(value)} bytes; the limit is {limit}"
-            )
-
     async def _answer(self, run: Run, answer: WaitAnswer, id: str, description: str) -> None:
         host = self._host
-        self._check_size(answer.signal, answer.value or b"")
+        check_size(answer.signal, answer.value or b"", host.max_result_bytes)
         _, scope, ordinal = answer.step
         generation = 0 if answer.signal else run.generation
         command = AnswerWait(
@@ -802,38 +683,23 @@ class Runs(RunReader):
     def _raise_if_rejected(rejection: str | None, run: Run, took_effect: bool) -> None:
         """Raise RunConflict for a rejected command, unless it is a duplicate of one that took effect."""
         if rejection is not None and not took_effect:
-            code = _rejection_code(rejection)
-            raise RunConflict(f"run {run.id}: {rejection}", hint=f"see `graft show {run.id}`", code=code)
+            raise _conflict(run, rejection)
 
 
-def _rejection_code(rejection: str) -> str:
-    """Return the error code for a rejection by the engine, which members of all releases exchange as a string."""
+def _conflict(run: Run, rejection: str) -> RunConflict:
+    """Return the error for a rejection by the engine, which members of all releases exchange as a string."""
+    code = ""
+    hint = f"see `graft show {run.id}`"
     if rejection == NO_CHOICE:
-        return ErrorCode.NO_KEYS_TO_CHOOSE
-    if rejection == CHOSEN:
-        return ErrorCode.KEYS_ALREADY_CHOSEN
-    if rejection.endswith(KEY_HELD):
-        return ErrorCode.KEY_HELD
-    return ""
-
-
-def has_cache(plan: Plan) -> bool:
-    """Return whether any node of the plan uses the cache, or may call a step that does."""
-    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
-    return any(node.cache is not None or is_function(node) for node in nodes)
-
-
-def _split_results(plan: Plan, given: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
-    """Split supplied results into those of nodes and those of map items. Raises UsageError for an unkeyed item."""
-    keyed = {node.name for node in plan.root.nodes if node.for_each is not None and node.for_each.each_key is not None}
-    nodes: dict[str, Any] = {}
-    items: dict[str, dict[str, Any]] = {}
-    for path, value in sorted(given.items()):
-        name, key = split_item(path)
-        if key is None:
-            nodes[name] = value
-        elif name not in keyed:
-            raise UsageError(f"the items of {name[:80]} have no keys, so no result can be given for {path[:80]}")
-        else:
-            items.setdefault(name, {})[key] = value
-    return nodes, items
+        code = ErrorCode.NO_KEYS_TO_CHOOSE
+    elif rejection == CHOSEN:
+        code = ErrorCode.KEYS_ALREADY_CHOSEN
+    elif rejection.endswith(KEY_HELD):
+        code = ErrorCode.KEY_HELD
+    elif rejection == CLOSED:
+        code = ErrorCode.SIGNAL_CLOSED
+        hint = "the signal was not delivered; a signal with a start and an alias waits, and goes to the next run"
+    elif rejection == TOO_MANY:
+        code = ErrorCode.MAILBOX_FULL
+        hint = f"send it again once the run has received some; `graft explain {run.id}` shows what it is waiting for"
+    return RunConflict(f"run {run.id}: {rejection}", hint=hint, code=code)

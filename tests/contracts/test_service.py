@@ -45,6 +45,13 @@ for_each = "${ range(params.n) }"
 value = "${ item }"
 """
 APPROVAL = "[nodes.a]\nwait = 'approval'\n"
+COLLECTOR = """
+[params]
+n = { type = "int", default = 0 }
+key = { type = "str", secret = true }
+[nodes.a]
+wait = { signal = "go" }
+"""
 FAILING = "[nodes.a]\nrun = 'test -e fixed'\n"
 SCHEDULED = "[[schedules]]\nevery = '1d'\n[nodes.a]\nvalue = 1\n"
 
@@ -182,6 +189,56 @@ async def test_state_requests_and_streams(harness):
         state, page = await reader.published("r", 1, 30), await reader.stream_page("r", 0, 30)
     assert (state.fields, state.version, state.is_finished) == ({"said": {"$graft:typed": None}}, 2, True)
     assert ([item.data for item in page.items], page.is_last) == ([0, {"$graft:typed": None}], True)
+
+
+@every_reader
+async def test_an_alias_names_successive_runs(harness):
+    service = harness.service
+    plan = harness.compile(COLLECTOR).plan
+    start = Start(plan, {"n": 1, "key": "secret"}, harness.base, alias="cart")
+    with pytest.raises(UnknownRun, match="no run has the alias `cart`"):
+        await service.summary("@cart")
+    with pytest.raises(UsageError, match="not a valid alias"):
+        await service.start_run(evolve(start, alias="@cart"))
+
+    first = await service.start_run(start)
+    assert await service.start_run(start) == first
+    assert await service.start_run(evolve(start, params={"key": "secret"})) == first
+    for params in ({"n": 2, "key": "secret"}, {"n": 1, "key": "other"}):
+        with pytest.raises(RunConflict, match=f"belongs to the unfinished run {first}, which has different params"):
+            await service.start_run(evolve(start, params=params, message=Message("go", 0)))
+    with pytest.raises(RunConflict, match="which has the flow f"):
+        await service.start_run(evolve(start, plan=evolve(plan, name="g")))
+
+    message = evolve(start, message=Message("go", 1, "m1"))
+    assert await service.start_run(message) == first
+    assert await harness.finish(first) == "succeeded"
+    assert await service.start_run(message) == first
+
+    second = await service.start_run(start)
+    assert second != first
+    assert await service.start_run(message) == first
+    await service.submit(operations.Signal("@cart", "go", 1, "m1"))
+    assert (await service.summary("@cart")).status == "running"
+    await service.submit(operations.Signal("@cart", "go", 2, "m2"))
+    assert await harness.finish(second) == "succeeded"
+    async with harness.reader() as reader:
+        assert await reader.resolve_alias("cart") == second
+        assert await reader.resolve_alias("cart", "m1") == first
+        assert await reader.output("@cart", "a") == 2
+        assert [(run.run_id, run.alias) for run in await reader.list()] == [(second, "cart"), (first, "cart")]
+
+
+async def test_a_resent_start_with_an_alias_creates_no_second_run(harness):
+    plan = harness.compile(COLLECTOR).plan
+    start = Start(plan, {"key": "k"}, harness.base, "generated", message=Message("go", 1, "m1"), alias="cart")
+    assert await harness.service.start_run(start) == "generated"
+    assert await harness.finish("generated") == "succeeded"
+    for resent in (start, evolve(start, message=None)):
+        assert await harness.service.start_run(resent) == "generated"
+    with pytest.raises(RunConflict, match="does not have this alias"):
+        await harness.service.start_run(evolve(start, alias="other"))
+    assert len(await harness.service.list()) == 1
 
 
 async def test_receipts(harness):

@@ -49,7 +49,7 @@ from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.errors import StoreCorrupt, UnknownRun, unknown_step
 from graft.interfaces import BlobStore, Reader
-from graft.namespaces import belongs_to
+from graft.namespaces import belongs_to, unqualified
 from graft.plan import Node
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.queries.artifacts import list_artifacts
@@ -313,6 +313,13 @@ class RunReader:
     def last_event_at(self) -> int:
         """Return the time of the last recorded event, in wall-clock milliseconds."""
         return self._view.meta().clock
+
+    def resolve_alias(self, alias: str, answer_id: str = "") -> str:
+        """Return the id of the run that an alias names, or of an earlier one that has accepted this answer."""
+        run = self._view.run_by_alias(alias, answer_id)
+        if run is None:
+            raise UnknownRun(f"no run has the alias `{unqualified(alias)[:200]}`", hint="see `graft runs`")
+        return run.id
 
     def status(self, run_id: str) -> str:
         return self._run(run_id).status

@@ -167,6 +167,8 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         error_line=error_line(run.error),
         app=app,
         release=release,
+        alias=run.alias,
+        starter=run.starter,
     )
 
 
@@ -440,6 +442,7 @@ class TreeBuilder:
             cost=step.cost,
             placement=describe_placement(step),
             call=call,
+            other_run="" if step.peer is None else unqualified(step.peer.id),
         )
 
     def _due_at(self, step: Step) -> int | None:

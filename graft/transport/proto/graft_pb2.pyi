@@ -299,7 +299,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "environment")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "environment")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -319,6 +319,8 @@ class StartRequest(_message.Message):
     NO_CACHE_FIELD_NUMBER: _ClassVar[int]
     RETENTION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_SECONDS_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
@@ -332,8 +334,10 @@ class StartRequest(_message.Message):
     no_cache: bool
     retention: Retention
     message: StartMessage
+    alias: str
+    wait_seconds: float
     environment: bytes
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request")
@@ -356,12 +360,24 @@ class Retention(_message.Message):
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class StartReply(_message.Message):
-    __slots__ = ("run_id", "error")
+    __slots__ = ("run_id", "error", "aliased_id")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    ALIASED_ID_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     error: bytes
-    def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ...) -> None: ...
+    aliased_id: str
+    def __init__(self, run_id: _Optional[str] = ..., error: _Optional[bytes] = ..., aliased_id: _Optional[str] = ...) -> None: ...
+
+class AliasRequest(_message.Message):
+    __slots__ = ("alias", "answer_id", "read")
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_ID_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    alias: str
+    answer_id: str
+    read: Read
+    def __init__(self, alias: _Optional[str] = ..., answer_id: _Optional[str] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("run_id", "read", "around", "brief", "references")

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -26,6 +26,8 @@ class RunSummary(_message.Message):
     ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
     APP_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    STARTER_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -44,10 +46,12 @@ class RunSummary(_message.Message):
     error_line: str
     app: str
     release: str
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ...) -> None: ...
+    alias: str
+    starter: str
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +77,8 @@ class RunView(_message.Message):
     ERROR_LINE_FIELD_NUMBER: _ClassVar[int]
     APP_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    STARTER_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -109,6 +115,8 @@ class RunView(_message.Message):
     error_line: str
     app: str
     release: str
+    alias: str
+    starter: str
     params: bytes
     outputs: bytes
     error: bytes
@@ -127,7 +135,7 @@ class RunView(_message.Message):
     templates: bytes
     left_out: int
     exception: bytes
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -138,7 +146,7 @@ class AddedNodes(_message.Message):
     def __init__(self, path: _Optional[str] = ..., plan: _Optional[bytes] = ...) -> None: ...
 
 class StepView(_message.Message):
-    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call")
+    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call", "other_run")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -160,6 +168,7 @@ class StepView(_message.Message):
     COST_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
+    OTHER_RUN_FIELD_NUMBER: _ClassVar[int]
     path: str
     node: str
     kind: str
@@ -181,7 +190,8 @@ class StepView(_message.Message):
     cost: float
     placement: str
     call: CallView
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ...) -> None: ...
+    other_run: str
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies")

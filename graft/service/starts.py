@@ -1,0 +1,296 @@
+"""The starting of runs, by id or by alias.
+
+Every step of a start can be repeated, so a client or a member may resend it after a lost response. The id of a new run
+is chosen beforehand, and a message has an id that the engine remembers for all runs with the same alias
+(`graft.engine.registries.aliases`).
+"""
+
+from __future__ import annotations
+
+import itertools
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from typing import Any
+
+import msgspec
+import trio
+from attrs import evolve
+from msgspec.structs import replace
+
+from graft.api.bundles import absolute_base
+from graft.api.starts import Message, Start, new_run_id
+from graft.engine.commands import AppendAudit, FirstSignal, StartRun
+from graft.engine.driver.host import Host
+from graft.engine.driver.state.answers import encode_payload, request_id, signal_name
+from graft.engine.driver.state.evaluation import concurrency_key
+from graft.engine.driver.state.paths import split_item
+from graft.engine.driver.state.reasons import plain_reason
+from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.effects import Applied
+from graft.engine.engine import request_digest
+from graft.engine.graph import plan_graph
+from graft.engine.operations.answers import CLOSED, is_closed
+from graft.engine.records import REOPEN_TOPIC, Run
+from graft.engine.registries import aliases
+from graft.engine.scheduler.admission import EXISTS
+from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError, too_old
+from graft.namespaces import unqualified
+from graft.plan import Plan, plan_hash
+from graft.plan.apps import APPS_SINCE, split_app_base
+from graft.plan.calls import is_function
+from graft.plan.peers import ALIAS_PREFIX
+from graft.plan.placement import external_executors
+from graft.plan.validators import has_validators, without_validators
+from graft.service.answers import check_size, has_answer
+from graft.service.attribution import format_attribution
+from graft.service.audit.context import START_RECORDER
+from graft.service.plan_registry import PlanRegistry
+from graft.statuses import FINAL
+
+Deliver = Callable[[str, Message, str], Awaitable[None]]
+"""A function of a run's id, a message and its sender, which delivers the message to that existing run."""
+
+
+def _id_suffixes() -> Iterator[int]:
+    """Count from a random number, drawn on first use. Independent draws collide in a burst of starts."""
+    yield from itertools.count(secrets.randbits(20))
+
+
+class StartOperations:
+    """The starts of one member. All names are stored names."""
+
+    def __init__(self, host: Host, plans: PlanRegistry, deliver: Deliver) -> None:
+        self._host = host
+        self._plans = plans
+        self._deliver = deliver
+        self._id_suffixes = _id_suffixes()
+
+    async def start(self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]) -> str:
+        """Start a run, or find the one that makes this unnecessary, and return its id. See `Runs.start_run`."""
+        self._check_app_start(start)
+        if hash is None:
+            hash = self._plans.hash_of(start.plan)
+        if start.message is not None and not start.message.id:
+            start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
+        if start.alias:
+            return await self._start_by_alias(start, hash, by, named)
+
+        command, applied = await self._submit(start, hash, by, backfill)
+        if applied.refused == EXISTS:
+            self._check_is_repeat(command, start, named)
+            if start.message is not None:
+                await self._deliver(command.run_id, start.message, by)
+        return command.run_id
+
+    async def _submit(self, start: Start, hash: str, by: str, backfill: int = 0) -> tuple[StartRun, Applied]:
+        """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
+        host = self._host
+        first_signal = start.message and self._first_signal(start.plan, start.message, by)
+        await self._plans.ensure_registered(start.plan, hash, start.retention)
+        command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias)
+        if host.driver.version >= AppendAudit.since_version:
+            record = START_RECORDER.get()
+            command = replace(command, started_by=by, audit=record(command.run_id) if record else None)
+        if backfill:
+            command = replace(command, backfill=backfill, decided=())
+
+        applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
+        if applied.refused is None:
+            for observer in host.observers:
+                observer.run_started(command.run_id)
+        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED):
+            hint = None
+            if start.plan.root.concurrency is not None:
+                hint = "`graft resources` shows which runs hold the key"
+            raise RunConflict(f"the run was not started: {plain_reason(applied.refused)}", hint=hint)
+        return command, applied
+
+    def _check_app_start(self, start: Start) -> None:
+        """Raise Rejected if the cluster is too old for an app's run, or UsageError if its workers could not run it."""
+        if (release := split_app_base(str(start.base))) is None:
+            return
+        if self._host.driver.version < APPS_SINCE:
+            raise too_old(self._host.driver.version, APPS_SINCE)
+        if executors := external_executors(start.plan):
+            raise UsageError(
+                f"the flow {start.plan.name} belongs to the app {release.app}, so it cannot use the executor "
+                f"`{min(executors)}`",
+                hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
+            )
+
+    def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
+        name = signal_name(plan, message.name, message.data, is_request=message.is_request)
+        value = encode_payload(message.data)
+        check_size(name, value, self._host.max_result_bytes)
+        return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}")
+
+    def _command(self, start: Start, hash: str) -> StartRun:
+        host = self._host
+        plan = start.plan
+        ordinals = plan_graph(plan, hash).blocks[0].ordinals if start.given or start.excluded else {}
+        nodes, items = _split_results(plan, start.given)
+        run_id = start.run_id or new_run_id(plan.stored_name, host.environment.clock.wall(), next(self._id_suffixes))
+        params = self._stored_params(run_id, start)
+        graph = host.engine.state.plans.get(hash) if host.driver.version >= StartRun.field_versions["decided"] else None
+        return StartRun(
+            run_id,
+            hash,
+            params,
+            absolute_base(start.base),
+            tuple(sorted((ordinals[name], msgspec.json.encode(value)) for name, value in nodes.items())),
+            tuple(sorted(ordinals[name] for name in start.excluded)),
+            tuple(sorted((ordinals[name], msgspec.json.encode(by_key)) for name, by_key in items.items())),
+            concurrency_key(plan, run_id, start.params, host.environment.clock.wall()),
+            start.schedule,
+            start.moment,
+            start.no_cache and has_cache(plan),
+            host.orchestrator.decider.decide_initial(graph, run_id, params) if graph is not None else (),
+            (host.driver.leader or "")
+            if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
+            else "",
+            **host.stamp(),
+        )
+
+    def _stored_params(self, run_id: str, start: Start) -> bytes:
+        return msgspec.json.encode(self._host.values.encrypt_params(run_id, start.plan.root, start.params))
+
+    def _has_flow_and_params(self, run: Run, start: Start, named: Collection[str]) -> bool:
+        """Return whether a run has the flow name and the `named` params of a start. Its plan may be another."""
+        if run.name != start.plan.stored_name:
+            return False
+        return has_params(self._host.view.params(run.no, 0), start.plan, self._stored_params(run.id, start), named)
+
+    # Starts by id
+
+    def _check_is_repeat(self, command: StartRun, start: Start, named: Collection[str]) -> None:
+        """Raise RunConflict if the existing run differs. It may predate validators, or encrypted params."""
+        run = self._host.view.run_by_id(command.run_id)
+        if run is None:
+            raise UnknownRun(f"there is no run {command.run_id}", hint="see `graft runs`")
+        if _is_same_app(run.base, command.base) and self._has_flow_and_params(run, start, named):
+            return
+        forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
+        if has_validators(start.plan):
+            forms += [replace(form, plan=plan_hash(without_validators(start.plan))) for form in forms]
+        if run.request not in map(request_digest, forms):
+            raise RunConflict(
+                f"run {run.id} already exists with a different flow or different params",
+                hint=f"choose another --id, or see it with `graft show {run.id}`",
+                fields={"run_id": "another run has this id, with a different flow or different params"},
+            )
+
+    # Starts by alias
+
+    async def _start_by_alias(self, start: Start, hash: str, by: str, named: Collection[str]) -> str:
+        """Create a run unless an unfinished one has the alias, and make sure that exactly one gets the message."""
+        deadline = trio.current_time() + start.wait_seconds
+        while True:
+            run = self._known_recipient(start, named)
+            if run is None:
+                command, applied = await self._submit(start, hash, by)
+                if applied.refused is None:
+                    return command.run_id
+                run = self._host.view.run(applied.result)
+                if run is None:
+                    continue  # It has been removed since.
+                if applied.refused != aliases.DELIVERED:
+                    self._check_is_alias_of(run, start, named)
+                if applied.refused == EXISTS and run.status in FINAL:
+                    return run.id  # An earlier try of this start has created it.
+            if start.message is None or await self._try_to_deliver(run, start.message, by, deadline):
+                return run.id
+
+    def _known_recipient(self, start: Start, named: Collection[str]) -> Run | None:
+        """Return the unfinished run for a start's message, if this member knows it. That saves a log entry."""
+        if start.message is None:
+            return None
+        run = self._host.view.run_by_alias(start.alias, _answer_id(start.message))
+        if run is None or run.status in FINAL or not self._has_flow_and_params(run, start, named):
+            return None
+        return run
+
+    def _check_is_alias_of(self, run: Run, start: Start, named: Collection[str]) -> None:
+        """Raise RunConflict unless an existing run is one that the start could have created."""
+        if run.alias != start.alias:
+            raise RunConflict(f"run {run.id} already exists, and does not have this alias", hint="omit the id")
+        if self._has_flow_and_params(run, start, named):
+            return
+        alias = unqualified(start.alias)
+        difference = "different params" if run.name == start.plan.stored_name else f"the flow {unqualified(run.name)}"
+        raise RunConflict(
+            f"the alias `{alias}` belongs to the unfinished run {run.id}, which has {difference}",
+            hint=f"wait for it to finish or choose another alias; see it with `graft show {ALIAS_PREFIX}{alias}`",
+            fields={"alias": f"an unfinished run has this alias, with {difference}"},
+        )
+
+    async def _try_to_deliver(self, run: Run, message: Message, by: str, deadline: float) -> bool:
+        """Deliver a message, or return False once the run has ended or reopened the signal.
+
+        Raises RunConflict if the signal is still closed at the deadline.
+        """
+        if self._has_message(run, message) or not self._is_closed(run, message):
+            try:
+                await self._deliver(run.id, message, by)
+            except UnknownRun:
+                return False
+            except RunConflict as error:
+                is_too_late = error.code == ErrorCode.SIGNAL_CLOSED or self._has_ended(run)
+                if not is_too_late or self._has_message(run, message):
+                    raise
+            else:
+                return True
+
+        with trio.move_on_at(deadline):
+            while self._is_closed(run, message):
+                await self._host.watchers.wait_announced(run.no, REOPEN_TOPIC)
+        if self._is_closed(run, message):
+            raise RunConflict(
+                f"run {run.id}: {CLOSED}, and has not finished yet",
+                hint=f"send it again later; `graft explain {run.id}` shows what the run is waiting for",
+                code=ErrorCode.SIGNAL_CLOSED,
+            )
+        return False
+
+    def _has_message(self, run: Run, message: Message) -> bool:
+        return has_answer(self._host.view, run, _answer_id(message))
+
+    def _has_ended(self, run: Run) -> bool:
+        return self._host.engine.state.aliases.get(run.alias) != run.no
+
+    def _is_closed(self, run: Run, message: Message) -> bool:
+        """Return whether a run is unfinished, and has closed the signal that a message is."""
+        if message.is_request or self._has_ended(run):
+            return False
+        return is_closed(self._host.engine.state.runs[run.no], message.name)
+
+
+def _answer_id(message: Message) -> str:
+    return request_id(message.id) if message.is_request else message.id
+
+
+def _is_same_app(base: str, other_base: str) -> bool:
+    release = split_app_base(base)
+    other = split_app_base(other_base)
+    return release is not None and other is not None and release.app == other.app
+
+
+def has_cache(plan: Plan) -> bool:
+    """Return whether any node of the plan uses the cache, or may call a step that does."""
+    nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
+    return any(node.cache is not None or is_function(node) for node in nodes)
+
+
+def _split_results(plan: Plan, given: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
+    """Split supplied results into those of nodes and those of map items. Raises UsageError for an unkeyed item."""
+    keyed = {node.name for node in plan.root.nodes if node.for_each is not None and node.for_each.each_key is not None}
+    nodes: dict[str, Any] = {}
+    items: dict[str, dict[str, Any]] = {}
+    for path, value in sorted(given.items()):
+        name, key = split_item(path)
+        if key is None:
+            nodes[name] = value
+        elif name not in keyed:
+            raise UsageError(f"the items of {name[:80]} have no keys, so no result can be given for {path[:80]}")
+        else:
+            items.setdefault(name, {})[key] = value
+    return nodes, items
