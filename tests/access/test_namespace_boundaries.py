@@ -63,6 +63,7 @@ async def populate(owner, directory):
         await owner.start(compile_text(f"graft = 1\nname = '{MARKER}'\nnodes.a.value = 1").plan, base=base)
     )
     await owner.start_flow("f", run_id="live")
+    await owner.wait(await owner.start_flow("f", {"broken": True}, alias="cart"))
     await until(owner.inbox)
     return await owner.create_token(MARKER, ["viewer"])
 
@@ -81,6 +82,7 @@ def arguments(prefix, token):
         yield {
             "run_id": prefix + run_id,
             "run_ids": [prefix + run_id],
+            "alias": f"{prefix}cart",
             "path": path,
             "sha256": FILE,
             "name": f"{prefix}f",

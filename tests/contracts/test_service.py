@@ -48,9 +48,10 @@ APPROVAL = "[nodes.a]\nwait = 'approval'\n"
 COLLECTOR = """
 [params]
 n = { type = "int", default = 0 }
-key = { type = "str", secret = true }
+key = { type = "string", secret = true }
 [nodes.a]
-wait = { signal = "go" }
+wait = "signal"
+signal = "go"
 """
 FAILING = "[nodes.a]\nrun = 'test -e fixed'\n"
 SCHEDULED = "[[schedules]]\nevery = '1d'\n[nodes.a]\nvalue = 1\n"
