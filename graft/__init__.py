@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from graft.async_flows.interaction import Request as Request
     from graft.async_flows.interaction import publish as publish
     from graft.async_flows.interaction import requests as requests
+    from graft.async_flows.peers.api import close_signal as close_signal
     from graft.async_flows.replay.logger import logger as logger
     from graft.async_flows.scopes import CancelScope as CancelScope
     from graft.async_flows.scopes import Nursery as Nursery
@@ -124,6 +125,7 @@ _MODULES = {
     **dict.fromkeys(("PublishedState", "StreamItem"), "graft.api.interaction"),
     **dict.fromkeys(("Request", "publish", "requests"), "graft.async_flows.interaction"),
     **dict.fromkeys(("FlowInfo", "info", "now", "patched", "random", "restart", "uuid4"), "graft.async_flows.api"),
+    "close_signal": "graft.async_flows.peers.api",
     "logger": "graft.async_flows.replay.logger",
     **dict.fromkeys(("Rejected", "StepFailed", "StepTimedOut"), "graft.async_flows.exceptions"),
     **dict.fromkeys(

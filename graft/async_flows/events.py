@@ -8,18 +8,21 @@ flow can see, and the same event can be decoded again.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from graft.async_flows.exceptions import StepFailed, step_exception, with_origin
 from graft.async_flows.interaction import ReceivedRequest
+from graft.async_flows.peers.outcomes import build_exception, restore_result
 from graft.async_flows.pending import AwaitedCall, CallOutcome
 from graft.async_flows.signals import SetAside
-from graft.async_flows.specs import StepSpec
+from graft.async_flows.specs import PeerCall, StepSpec
 from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.values.conversions import Conversions
 from graft.async_flows.values.flow_values import restore_flow_result
 from graft.async_flows.values.received import Restored, watching
 from graft.async_flows.values.seen_classes import SeenClasses
+from graft.plan import ErrorRecord
 from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.statuses import NO_ANSWER
 from graft.usercode.typed_arguments import convert_result
@@ -91,7 +94,12 @@ class EventDecoder:
             return CallOutcome(self._signal(call, entry, entry.signal))
 
         error: BaseException
-        if entry.status == "succeeded":
+        if entry.status == "succeeded" and isinstance(call.spec.target, PeerCall):
+            try:
+                return CallOutcome(self._peer_result(call, call.spec.target, entry), is_irrevocable=True)
+            except ValueError as mismatch:
+                error = ValueError(str(mismatch))
+        elif entry.status == "succeeded":
             try:
                 value = self._restore(call.spec, self._loop.services.load(entry.value))
                 return CallOutcome(value, is_irrevocable=entry.is_irrevocable)
@@ -107,14 +115,23 @@ class EventDecoder:
         return CallOutcome(error=with_origin(error, self._position, entry.error, is_sub_flow=call.spec.is_sub_flow))
 
     def _exception(self, call: AwaitedCall, entry: PageEntry) -> BaseException:
-        """Return the exception of a failed step. Its first delivery records the classes that a replay must find."""
+        """Return the exception of a failed step."""
+        assert entry.error is not None
+        stored = self._loop.services.load(entry.value)
+        if isinstance(call.spec.target, PeerCall):
+            return build_exception(entry.error, stored, partial(self._rebuild_exception, call, entry))
+        return self._rebuild_exception(call, entry, stored, entry.error)
+
+    def _rebuild_exception(
+        self, call: AwaitedCall, entry: PageEntry, stored: Any, record: ErrorRecord
+    ) -> BaseException:
+        """Rebuild a stored exception. Its first delivery records the classes that a replay must find."""
         loop = self._loop
-        stored = loop.services.load(entry.value)
         if self._position <= loop.seen:
-            return step_exception(stored, entry.error, self._decoder, SeenClasses(self._decoder, entry.converted))
+            return step_exception(stored, record, self._decoder, SeenClasses(self._decoder, entry.converted))
         # If the step has failed before a retry too, `entry.converted` is about that exception, and is overwritten.
         seen = SeenClasses(self._decoder, needs_classes=call.release not in ("", loop.services.release))
-        error = step_exception(stored, entry.error, self._decoder, seen)
+        error = step_exception(stored, record, self._decoder, seen)
         if seen.has_classes:
             self.conversions.add_json(call.ordinal, self._position, seen.record())
         return error
@@ -126,6 +143,15 @@ class EventDecoder:
         if spec.has_python_type:
             return convert_result(spec.options["returns"], stored, self._decoder)
         return self._decoder.decode(stored)
+
+    def _peer_result(self, call: AwaitedCall, target: PeerCall, entry: PageEntry) -> Any:
+        """Return the result of an operation on another run. Raises ValueError if it does not match `returns`."""
+        if entry.converted is not None:
+            return self._decoder.decode(entry.converted)
+        result = restore_result(call.spec, target, self._loop.services.load(entry.value), self._decoder)
+        if target.returns is Any:
+            return result
+        return self._record_conversion(call, result)
 
     # Messages. A validator may raise anything, and no sender's data may stop the run.
 

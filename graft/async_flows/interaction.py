@@ -23,14 +23,15 @@ from graft_dsl.python.verbs import signal
 T = TypeVar("T")
 
 
-def _calling_loop(caller: str) -> StepLoop:
+def calling_loop(caller: str) -> StepLoop:
+    """Return the loop of the flow that has called the function `caller`. Raises UsageError outside a flow."""
     if not in_async_flow():
         hint = "call it in an `async def` that has `@flow`; a task can use `ctx.emit`"
         raise UsageError(f"`{caller}` was called outside an async flow", hint=hint)
     return running_loop()
 
 
-def _encode_for_callers(loop: StepLoop, value: object, subject: str) -> bytes:
+def encode_for_callers(loop: StepLoop, value: object, subject: str) -> bytes:
     """Return the JSON of a value that callers will see. Raises UsageError."""
     check_awaited(value)
     with loop.serving():
@@ -54,11 +55,11 @@ def publish(**fields: Any) -> None:
 
         graft.publish(stage="paid", cents=799)
     """
-    loop = _calling_loop("graft.publish")
+    loop = calling_loop("graft.publish")
     if loop.is_draining:
         return
-    encoded = {name: _encode_for_callers(loop, value, f"the field `{name}`") for name, value in fields.items()}
-    _encode_for_callers(loop, list(fields), "the name of a field")
+    encoded = {name: encode_for_callers(loop, value, f"the field `{name}`") for name, value in fields.items()}
+    encode_for_callers(loop, list(fields), "the name of a field")
     loop.outbox.publish(loop.position, encoded)
 
 
@@ -101,9 +102,9 @@ class Request(Generic[T]):
     def _answer(self, status: Literal["replied", "rejected", "invalid"], value: object) -> None:
         if self._is_answered:
             raise UsageError(f"the request {self.id} was already answered", hint="call `reply` or `reject` once")
-        loop = _calling_loop("request.reply")
+        loop = calling_loop("request.reply")
         if not loop.is_draining:
-            data = _encode_for_callers(loop, value, "the reply")
+            data = encode_for_callers(loop, value, "the reply")
             loop.outbox.reply(loop.position, Reply(self._answer_id, status, msgspec.Raw(data)))
         self._is_answered = True
 
@@ -149,7 +150,7 @@ def requests(name: str, kind: Any = Any) -> AsyncIterator[Request[Any]]:
             items.append(request.data)
             await request.reply(len(items))
     """
-    _calling_loop("graft.requests")
+    calling_loop("graft.requests")
     if not (isinstance(name, str) and REQUEST_NAME.fullmatch(name)):
         raise invalid_request_name(name)
     if isinstance(kind, (str, dict, list)):

@@ -13,7 +13,10 @@ from msgspec.structs import replace
 
 from graft.async_flows.exceptions import FlowError, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
+from graft.async_flows.peers.recording import describe_operation
 from graft.async_flows.pending import StepCall
+from graft.async_flows.services import Services
+from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop, digest_of
 from graft.async_flows.values.conversions import Conversions
 from graft.errors import GraftError
@@ -51,8 +54,8 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
             calls.append(NewCall(record, cancelled_at=call.cancelled_at))
             continue
         try:
-            template = loop.services.template(call.spec)
-            arguments = loop.services.pack(call.arguments)
+            template, table = _describe(call, loop.services)
+            arguments = loop.services.pack(table)
         except GraftError as error:
             raise FlowError(f"{call.line}: {error.message}", hint=error.hint) from None
         digest = digest_of(template)
@@ -77,6 +80,13 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
         patches=loop.patches.unrecorded(),
     )
     return Report("suspended", activation)
+
+
+def _describe(call: StepCall, services: Services) -> tuple[bytes, dict[str, Any]]:
+    """Return the template of a call, and the arguments to store with it. Raises GraftError."""
+    if isinstance(call.spec.target, PeerCall):
+        return describe_operation(call, call.spec.target, services)
+    return services.template(call.spec), call.arguments
 
 
 def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:

@@ -2,11 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from graft.async_flows.specs import StepSpec
+from attrs import frozen
+
+from graft.async_flows.specs import StartableFlow, StepSpec
+from graft.plan import Plan
+from graft.plan.python_types import PythonType
 from graft.values import Decoder
 from graft.values.encoding import Substitute
+
+if TYPE_CHECKING:
+    from graft.storage.blobs.payloads import BlobPayloads
+
+
+@frozen
+class StartedFlow:
+    """A compiled flow of which an async flow starts runs."""
+
+    plan: Plan
+    # These three become the `plan`, the `base` and the `retention` of a `PeerAction`.
+    encoded: str
+    base: str
+    retention: tuple[int, int] | None
+    # The annotations of its params.
+    param_types: PythonType
 
 
 class Services(Protocol):
@@ -14,6 +34,10 @@ class Services(Protocol):
 
     release: str
     """The release of the app whose code is running, or "" outside an app."""
+
+    @property
+    def payloads(self) -> BlobPayloads | None:
+        """The store for values that are kept outside the history. A simulation has none."""
 
     def new_seed(self) -> int:
         """Return the random seed for a history that has none yet."""
@@ -44,6 +68,9 @@ class Services(Protocol):
 
     def template(self, spec: StepSpec) -> bytes:
         """Compile a step to its template. Raises GraftError."""
+
+    def started_flow(self, flow: StartableFlow) -> StartedFlow:
+        """Compile a flow object or a flow file for a new run. Raises UsageError."""
 
     def set_replaying(self, is_replaying: bool) -> None:
         """Discard the flow's output, or stop doing so."""

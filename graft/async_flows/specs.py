@@ -15,12 +15,16 @@ from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 from attrs import Factory, define
 
 from graft.plan import Tree
+from graft.plan.actions import PeerOperation
 from graft.plan.calls import ARGUMENTS
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 from graft_dsl.python.verbs import signal, sleep
 
 UNDO_PREFIX: Final = "undo."  # of the names of an undo's arguments
+
+DERIVED_PREFIX: Final = "derived."
+"""The prefix of the stored arguments that were computed when a call was recorded. They do not identify the call."""
 
 # The options that say how a step runs, and not what it does. An upgrade may change them.
 _POLICIES: Final = frozenset(
@@ -38,8 +42,30 @@ class BuiltIn(NamedTuple):
     payload: Any
 
 
-Target = Task[..., Any] | FlowFunction | FlowFile | BuiltIn
-"""The task, flow or built-in step that a step calls."""
+StartableFlow = FlowFunction | FlowFile | str
+"""A flow of which an async flow can start a run. A string is a file, or the name of a deployed flow."""
+
+
+class PeerCall(NamedTuple):
+    """An operation on another run (`graft.async_flows.peers`)."""
+
+    operation: PeerOperation
+    # The flow to start. For `find` it is the expected one, and for `result` it supplies the types.
+    flow: StartableFlow | None = None
+    # The name of that flow, or of the signal to close.
+    name: str = ""
+    # The type of a reply or of the state.
+    returns: Any = Any
+
+    def identity(self) -> str:
+        """Return its part of `StepSpec.identity`. Only a start depends on the flow, and only on its name."""
+        if self.operation in ("find", "result"):
+            return self.operation
+        return f"{self.operation} {self.name}"
+
+
+Target = Task[..., Any] | FlowFunction | FlowFile | BuiltIn | PeerCall
+"""The task, flow, built-in step or operation that a step calls."""
 
 
 class Closure(NamedTuple):
@@ -126,6 +152,9 @@ class StepSpec:
         """True if annotations convert the step's result from JSON, as for a typed signal or a `def` flow."""
         if isinstance(self.target, FlowFunction):
             return not self.target.is_async
+        if isinstance(self.target, PeerCall):
+            is_dag = isinstance(self.target.flow, FlowFunction) and not self.target.flow.is_async
+            return self.target.returns is not Any or (is_dag and self.target.operation in ("run", "result"))
         return self.has_python_type
 
     def identity(self, names: Container[str] | None, *, names_modules: bool) -> str:
@@ -141,6 +170,8 @@ class StepSpec:
             return fingerprint((self.target.verb.__name__, self.target.payload, options), names_modules)
         # A flow file has no qualified name.
         name = getattr(self.target, "__qualname__", "")
+        if isinstance(self.target, PeerCall):
+            name = self.target.identity()
         expressions = [item for item in sorted(self.expressions.items()) if names is None or item[0] in names]
         return f"{name} {expressions}"
 
@@ -187,6 +218,11 @@ class StepSpec:
             for name, tree in trees.items()
             if name.startswith(UNDO_PREFIX) == is_for_undo
         }
+
+
+def without_derived(stored: dict[str, Any]) -> dict[str, Any]:
+    """Return the stored arguments of a recorded call that the flow has passed itself."""
+    return {name: value for name, value in stored.items() if not name.startswith(DERIVED_PREFIX)}
 
 
 def fingerprint(value: object, names_modules: bool = True) -> str:

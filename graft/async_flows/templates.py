@@ -20,7 +20,7 @@ from attrs import define, evolve
 from graft.app.flows.python_flows import build_in_process, inspection, python_target
 from graft.async_flows.computed_durations import with_expired_timeouts, with_valid_durations
 from graft.async_flows.interaction import receive
-from graft.async_flows.specs import UNDO_PREFIX, BuiltIn, StepSpec, fingerprint
+from graft.async_flows.specs import UNDO_PREFIX, BuiltIn, PeerCall, StepSpec, fingerprint
 from graft.errors import InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, encode
@@ -101,8 +101,8 @@ def template_of(
     keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
     inherited = {key: option.value for key, option in keys.items()}
     entry = _cache_entry(
-        _version_of(spec.target.verb if isinstance(spec.target, BuiltIn) else spec.target),
-        _version_of(None if spec.undo is None else spec.undo.function),
+        version_of(spec.target.verb if isinstance(spec.target, BuiltIn) else spec.target),
+        version_of(None if spec.undo is None else spec.undo.function),
         fingerprint((spec.name, spec.options, spec.payload, spec.undo, list(spec.arguments), spec.expressions)),
         fingerprint((inherited, secrets)),
         base,
@@ -117,7 +117,7 @@ def template_of(
     return entry.template
 
 
-def _version_of(target: object) -> Hashable:
+def version_of(target: object) -> Hashable:
     """Identify the version of a task or a flow. Each run has its own copy of one that was sent by value."""
     if isinstance(target, FlowFile):
         return target.path, os.path.exists(target.path) and os.stat(target.path).st_mtime_ns
@@ -165,7 +165,7 @@ class _Compilation:
             self._app.check_plan(plan)
         if self._recorder is not None:
             # The simulated members were set up before these needs were known.
-            plan = evolve(plan, blocks=tuple(map(_placed_anywhere, plan.blocks)))
+            plan = evolve(plan, blocks=tuple(map(placed_anywhere, plan.blocks)))
             self._recorder.compiled(plan, compiled.simulation, spec.options.get("returns"))
         return plan
 
@@ -187,7 +187,7 @@ class _Compilation:
             documents,
             self._base,
             python=self._signature_of_target,
-            flows=_build_sub_flow if self._app is None else _refuse_sub_flow,
+            flows=build_sub_flow if self._app is None else refuse_sub_flow,
             allow_outside=True,
             pauses_gc=False,
             app=self._app_name,
@@ -201,7 +201,7 @@ class _Compilation:
             if self._app is not None:
                 target = self._app.target_of(task)
             elif self._recorder is None:
-                target = _importable_target(function, self._base)
+                target = importable_target(function, self._base)
             else:
                 target = self._recorder.target_of(task)
             self._targets[task] = target
@@ -248,7 +248,7 @@ class _Compilation:
         return _with_exact_arguments(node, missing)
 
 
-def _importable_target(function: Callable[..., Any], base: Path) -> str:
+def importable_target(function: Callable[..., Any], base: Path) -> str:
     """Return the name by which a worker finds a function. Raises UsageError if it has none."""
     if function in sent_as:
         return sent_as[function]
@@ -265,7 +265,7 @@ def _importable_target(function: Callable[..., Any], base: Path) -> str:
     return f"{function.__module__}:{function.__qualname__}"
 
 
-def _build_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
+def build_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
     """Trace a Python flow that a TOML sub-flow refers to."""
     target = python_target(name, str(directory))
     if target is None:
@@ -273,7 +273,7 @@ def _build_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocume
     return build_in_process(target, float("inf")), target.base
 
 
-def _refuse_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
+def refuse_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocument], Path]:
     """Refuse to load a Python flow by its path, which would change the import path of an app."""
     raise UsageError(f"in an app, a flow file cannot call the Python flow {name}", hint="call it from Python")
 
@@ -286,7 +286,9 @@ def _invalid_step(spec: StepSpec, error: InvalidFlow) -> UsageError:
     return UsageError(message, hint=first.suggestion)
 
 
-def _placed_anywhere(block: Block) -> Block:
+def placed_anywhere(block: Block) -> Block:
+    """Remove the needs that restrict which members can run the steps of a block."""
+
     def anywhere(nodes: tuple[Node, ...]) -> tuple[Node, ...]:
         return tuple(evolve(node, runs_on=(), resources=()) for node in nodes)
 
@@ -295,6 +297,7 @@ def _placed_anywhere(block: Block) -> Block:
 
 def _declare(spec: StepSpec) -> None:
     """Declare a step in the current recording, with placeholders for its arguments."""
+    assert not isinstance(spec.target, PeerCall), "`graft.async_flows.peers.recording` builds its template"
     options = _as_options(spec.options)
     step: Planned[Any]
     if isinstance(spec.target, BuiltIn):

@@ -16,7 +16,7 @@ import msgspec
 from attrs import frozen
 
 from graft.app.flows.validated_params import check_param, invalid_params, malformed_params
-from graft.app.flows.values import encode_param, payload_store
+from graft.app.flows.values import exact_param, payload_store
 from graft.errors import InvalidParams
 from graft.expressions.dataflow import PlanDataflow
 from graft.plan import Param
@@ -26,6 +26,7 @@ from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
 from graft.plan.validators import validated_params
 from graft.sdk.messages import Program
+from graft.storage.blobs.payloads import BlobPayloads
 from graft.usercode.by_value.origins import is_importable
 from graft.usercode.losses import find_losses
 from graft.usercode.param_validators import ParamValidator, is_same
@@ -56,35 +57,69 @@ class Submission:
     error: InvalidParams | None
 
 
+@frozen
+class ConvertedParams:
+    """The params of a start, apart by how they are stored.
+
+    Attributes:
+        forms: The JSON forms of those that have one, with defaults.
+        typed: The stored forms of those that JSON would not restore. They are spilled, if there is a store.
+        error: As in `Submission`.
+    """
+
+    forms: dict[str, Any]
+    typed: dict[str, Any]
+    error: InvalidParams | None
+
+
 def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | None, uploads: Path) -> Submission:
     """Convert params for a flow object, path or name. Typed values go to `uploads`. Raises InvalidParams."""
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
-    forms, encoded = _json_forms(program, params or {}, uploads)
+    converted = convert_params(program, flow, params or {}, payload_store(uploads), checks_early=True)
+    json_forms = {name: form for name, form in converted.forms.items() if name in converted.typed}
+    return Submission(converted.forms | converted.typed, json_forms, converted.error)
+
+
+def convert_params(
+    program: Program, flow: object, params: Mapping[str, Any], store: BlobPayloads | None, *, checks_early: bool
+) -> ConvertedParams:
+    """Convert params to their stored forms. Raises InvalidParams.
+
+    Without `checks_early`, the validators are left to the run, unless an instance has to travel as JSON.
+    """
+    forms, typed = _json_forms(program, params, store)
     function = flow if isinstance(flow, FlowFunction) else None
     problems = malformed_params(program.plan, program.param_types, forms)
     is_small = len(msgspec.json.encode(forms)) <= INLINE_BYTES // 2  # quoting can double the size
-    validated, typed = validated_params(program.plan.root), {}
+    validated = validated_params(program.plan.root)
     for param in (param for param in program.plan.root.params if param.name in forms):
         name = param.name
         validator = getattr(function.validators, name, None) if function else None
-        value = (params or {}).get(name)
+        value = params.get(name)
         stored = None if param.secret else _typed_form(program, function, param, value, forms[name])
         if stored is not None:
-            form = msgspec.json.encode(forms[name]) if is_small else b""
-            typed[name] = msgspec.Raw(spill(msgspec.json.encode(stored), payload_store(uploads).write, form))
-        if validator is not None and name in validated:
+            typed[name] = _spill(stored, store, msgspec.json.encode(forms[name]) if is_small else b"")
+        needs_check = checks_early or (stored is None and not is_json(value))
+        if validator is not None and name in validated and needs_check:
             param_problems = check_param(validator, escape_input(forms[name]) if stored is None else stored)
             problems += (
                 param_problems
                 if param_problems or stored is not None
                 else _check_restored(validator, value, forms[name])
             )
-    json_forms = {name: forms[name] for name in typed}
-    return Submission(forms | encoded | typed, json_forms, invalid_params(program.plan, problems))
+    return ConvertedParams(forms, typed, invalid_params(program.plan, problems))
 
 
-def _json_forms(program: Program, params: Mapping[str, Any], uploads: Path) -> tuple[dict[str, Any], dict[str, Any]]:
+def _spill(stored: Any, store: BlobPayloads | None, form: bytes = b"") -> Any:
+    if store is None:
+        return stored
+    return msgspec.Raw(spill(msgspec.json.encode(stored), store.write, form))
+
+
+def _json_forms(
+    program: Program, params: Mapping[str, Any], store: BlobPayloads | None
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the params that have a JSON form, with defaults, and references to the others."""
     from graft_dsl import coerce_params
 
@@ -102,7 +137,7 @@ def _json_forms(program: Program, params: Mapping[str, Any], uploads: Path) -> t
             if not _has_any(types.get(name)):
                 raise
         try:
-            encoded[name] = encode_param(value, uploads, PlanDataflow(plan).mapped_in_param(name))
+            encoded[name] = _spill(exact_param(value, store, PlanDataflow(plan).mapped_in_param(name)), store)
         except CodecError as error:
             raise InvalidParams(f"the param `{name}`{error.path} {error.message}", hint=error.hint) from None
         except RecursionError:

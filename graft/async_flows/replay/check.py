@@ -25,6 +25,7 @@ from graft.async_flows.replay import divergence
 from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.replay.edited_calls import RecordedCall, argument_reader
 from graft.async_flows.replay.releases import OtherReleases
+from graft.async_flows.specs import PeerCall, without_derived
 from graft.async_flows.step_loop import StepLoop, encode_arguments
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry
@@ -180,8 +181,8 @@ class ReplayCheck:
     def _difference(self, call: StepCall, details: CallDetails) -> str:
         """Describe the first difference between a call and a recorded one, or return "" if it cannot be seen."""
         services = self._loop.services
-        difference = divergence.describe_arguments(services.load(details.arguments), call.arguments)
-        if difference:
+        difference = divergence.describe_arguments(without_derived(services.load(details.arguments)), call.arguments)
+        if difference or isinstance(call.spec.target, PeerCall):
             return difference
         try:
             return divergence.describe_templates(details.template.encode(), services.template(call.spec))

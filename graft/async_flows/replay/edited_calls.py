@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 from graft.async_flows.pending import StepCall
 from graft.async_flows.replay.arguments import ArgumentReader, Fact
 from graft.async_flows.services import Services
-from graft.async_flows.specs import UNDO_PREFIX
+from graft.async_flows.specs import UNDO_PREFIX, without_derived
 from graft.async_flows.step_loop import call_digest, encode_arguments
 from graft.plan import Node, Plan, decode
-from graft.plan.actions import FlowAction, PythonAction
+from graft.plan.actions import FlowAction, PeerAction, PythonAction
 from graft.plan.calls import PageEntry
 from graft.plan.tags import Body
 from graft.values.classes import class_reference
@@ -78,8 +78,7 @@ class RecordedCall:
 
     def arguments(self) -> dict[str, Any]:
         """Load the stored arguments. They may be large, so they are not kept."""
-        arguments: dict[str, Any] = self._services.load(self.details.arguments)
-        return arguments
+        return without_derived(self._services.load(self.details.arguments))
 
     @cached_property
     def facts(self) -> frozenset[Fact]:
@@ -106,7 +105,7 @@ class RecordedCall:
 
 
 def _argument_names(node: Node | None, prefix: str) -> set[str]:
-    if node is None or not isinstance(node.action, (PythonAction, FlowAction)):
+    if node is None or not isinstance(node.action, (PythonAction, FlowAction, PeerAction)):
         return set()
     return {prefix + key[1] for key, _ in node.action.with_[1:]}
 

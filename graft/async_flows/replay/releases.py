@@ -16,6 +16,7 @@ from typing import Final
 from graft.async_flows.pending import PendingCall, StepCall, describe_call
 from graft.async_flows.replay.divergence import Diverged, describe_templates
 from graft.async_flows.replay.edited_calls import Candidates, RecordedCall, argument_reader, decode_template
+from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop
 from graft.errors import GraftError
 from graft.plan import Plan
@@ -166,6 +167,9 @@ class OtherReleases:
 
     def _template_of(self, call: StepCall) -> bytes:
         """Return the template of a new call, or b"" if it is invalid. That is reported if the call is to start."""
+        if isinstance(call.spec.target, PeerCall):
+            # It has no options to compare, and no approvals of this run.
+            return b""
         try:
             return self._loop.services.template(call.spec)
         except GraftError:

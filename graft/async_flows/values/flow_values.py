@@ -48,3 +48,10 @@ def restore_flow_result(flow: FlowFunction, outputs: Any, decoder: Decoder) -> A
 
     # The types come from tracing the `def` flow, whose calls must not become steps of the running flow.
     return Context().run(restore_sub_flow, flow, outputs, decoder)
+
+
+def restore_unknown_result(outputs: Any, decoder: Decoder) -> Any:
+    """Return the result of a run whose flow is not available, as `Run.result` does."""
+    from graft.sdk.results import ResultType  # lazy: as above
+
+    return decoder.stabilize(ResultType.guess(outputs).restore(outputs, decoder))

@@ -17,10 +17,12 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from attrs import Factory, define
 
+from graft.async_flows.peers.started_flows import compile_started_flow
 from graft.async_flows.pending import describe_call
 from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
-from graft.async_flows.specs import StepSpec
+from graft.async_flows.services import StartedFlow
+from graft.async_flows.specs import StartableFlow, StepSpec
 from graft.async_flows.templates import template_of
 from graft.expressions import ProgramCache
 from graft.plan import Node
@@ -99,6 +101,9 @@ class SimulatedHost(FlowHost):
     def template(self, spec: StepSpec) -> bytes:
         secrets = self.execution.loop.secrets
         return template_of(self._flow, spec, secrets, self._history.base, self._program, app_name=self._program.app)
+
+    def started_flow(self, flow: StartableFlow) -> StartedFlow:
+        return compile_started_flow(flow, self._history.base, self._program, app_name=self._program.app)
 
 
 class _ReplayHost(SimulatedHost):

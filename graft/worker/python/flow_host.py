@@ -15,15 +15,15 @@ import msgspec
 from graft.async_flows.execution import Execution
 from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
-from graft.async_flows.services import Services
-from graft.async_flows.specs import Closure, StepSpec
+from graft.async_flows.services import Services, StartedFlow
+from graft.async_flows.specs import Closure, StartableFlow, StepSpec
 from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.async_flows.values.flow_values import flow_of, restore_defaults
 from graft.errors import UsageError
 from graft.plan.actions import PythonAction
 from graft.plan.calls import Activation, JournalPage
 from graft.plan.spilled import INLINE_BYTES, spill_fields
-from graft.storage.blobs.payloads import DiscardedPayloads
+from graft.storage.blobs.payloads import BlobPayloads, DiscardedPayloads
 from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.values import Decoder, Encoder
@@ -172,6 +172,10 @@ class FlowHost(Services):
 
     # Services
 
+    @property
+    def payloads(self) -> BlobPayloads | None:
+        return self._attempt.payloads
+
     def new_seed(self) -> int:
         return secrets.randbits(62) or 1
 
@@ -256,6 +260,15 @@ class FlowHost(Services):
         template = template_of(self._flow, spec, secrets, attempt.assignment.base, app=app, app_name=self._app_name)
         self._check_no_secret(template)
         return template
+
+    def started_flow(self, flow: StartableFlow) -> StartedFlow:
+        from graft.async_flows.peers.started_flows import compile_started_flow  # lazy: as in `template`
+
+        attempt = self._attempt
+        app = attempt.resources.code.app_code
+        started = compile_started_flow(flow, attempt.assignment.base, app=app, app_name=self._app_name)
+        self._check_no_secret(started.encoded.encode())
+        return started
 
     def set_replaying(self, is_replaying: bool) -> None:
         self.step.is_muted = is_replaying

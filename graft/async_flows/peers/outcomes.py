@@ -1,0 +1,78 @@
+"""The values and the exceptions that a flow receives from its operations on other runs.
+
+They are built from the step's record on the first execution too, so a replay receives the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from graft.api.interaction import PublishedView, to_state
+from graft.async_flows.exceptions import from_record
+from graft.async_flows.specs import PeerCall, StartableFlow, StepSpec
+from graft.async_flows.values.flow_values import restore_flow_result, restore_unknown_result
+from graft.errors import InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.plan import ErrorRecord, peers
+from graft.plan.peers import PeerFailure
+from graft.usercode.replies import convert_reply, convert_state
+from graft.values import Decoder
+from graft_dsl.python.steps import FlowFile, FlowFunction
+
+USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
+    peers.UNKNOWN_RUN: UnknownRun,
+    peers.UNKNOWN_FLOW: UnknownFlow,
+    peers.INVALID_PARAMS: InvalidParams,
+    peers.CONFLICT: RunConflict,
+    peers.INVALID: UsageError,
+}
+"""The exceptions for the error types of a step, except for those that are not mistakes of the caller."""
+
+
+def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decoder) -> Any:
+    """Convert the result of a step. Raises ValueError if it does not match `returns`."""
+    run_id = spec.arguments.get("id") or peers.ALIAS_PREFIX + spec.arguments.get("alias", "")
+    match target.operation:
+        case "run" | "result":
+            return _restore_outputs(target.flow, stored, decoder)
+        case "request":
+            return convert_reply(target.returns, stored, decoder, run_id=run_id, name=spec.arguments["name"])
+        case "state" if target.returns is not Any:
+            return convert_state(target.returns, stored["fields"], decoder, run_id=run_id)
+        case "state":
+            return to_state(PublishedView(**decoder.decode(stored)))
+    return stored
+
+
+def _restore_outputs(flow: StartableFlow | None, outputs: Any, decoder: Decoder) -> Any:
+    if isinstance(flow, FlowFunction):
+        return restore_flow_result(flow, outputs, decoder)
+    if isinstance(flow, FlowFile) or (flow is not None and flow.endswith(".toml")):
+        return decoder.decode(outputs or {})
+    return restore_unknown_result(outputs, decoder)
+
+
+def build_exception(
+    error: ErrorRecord, stored: Any, restore_cause: Callable[[Any, ErrorRecord], BaseException]
+) -> BaseException:
+    """Return the exception for a failed step, whose value is `stored`.
+
+    `restore_cause` rebuilds the exception that has failed the other run, given its stored form and its record.
+    """
+    failure = msgspec.convert(stored or {}, PeerFailure)
+    if error.type in USAGE_ERRORS:
+        return USAGE_ERRORS[error.type](error.title, hint=error.detail or None, code=failure.code)
+    if error.type == peers.REJECTED:
+        return RequestRejected(error.title)
+    if error.type == peers.PENDING:
+        return TimeoutError(error.title)
+    if error.type != peers.FAILED:
+        return from_record(error)
+    from graft.sdk.exceptions import run_failure  # lazy: the library imports this package
+
+    cause = None
+    if failure.exception is not None and failure.error is not None:
+        cause = restore_cause(failure.exception, failure.error)
+    return run_failure(failure.run_id, failure.flow, failure.status, failure.reason, failure.error, cause)

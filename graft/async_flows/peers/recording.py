@@ -1,0 +1,103 @@
+"""The template and the stored arguments of an operation on another run, which are built when its call is recorded.
+
+A start may turn out to be invalid only now: its flow does not compile, or its params do not fit. The flow must be able
+to catch that, and a replay must see the same. So such a call is recorded as a step that fails.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, Final
+
+import msgspec
+
+from graft.async_flows.peers.outcomes import USAGE_ERRORS
+from graft.async_flows.pending import StepCall
+from graft.async_flows.services import Services, StartedFlow
+from graft.async_flows.specs import DERIVED_PREFIX, PeerCall, StartableFlow
+from graft.errors import UsageError
+from graft.plan import Block, Node, Plan, Tree, encode
+from graft.plan.actions import Action, FailAction, PeerAction
+from graft.plan.calls import ARGUMENTS
+from graft.plan.peers import PARAM_PREFIX
+from graft_dsl.grammar.names import FLOW_NAME
+from graft_dsl.python.steps import FlowFunction
+
+MAX_CACHED: Final = 256  # templates
+
+
+def describe_operation(call: StepCall, target: PeerCall, services: Services) -> tuple[bytes, dict[str, Any]]:
+    """Return the encoded template of a call, and the table of arguments to store with it."""
+    try:
+        action, arguments = _action_of(call, target, services)
+    except UsageError as error:
+        error_type = next(name for name, cls in USAGE_ERRORS.items() if isinstance(error, cls))
+        action = FailAction(("const", str(error)), error_type)
+        arguments = call.arguments
+    return _template(call.spec.name, action), arguments
+
+
+def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Action, dict[str, Any]]:
+    """Return the action of a call, and its stored arguments. Raises UsageError."""
+    trees = call.spec.trees()
+    flow = target.flow
+    if target.operation == "close":
+        return PeerAction("close", signal=target.name), call.arguments
+    if flow is None or target.operation == "result":
+        return PeerAction(target.operation, _table(trees)), call.arguments
+    if target.operation == "find":
+        trees["flow"] = ("const", _declared_name(flow, target.name, services))
+        return PeerAction("find", _table(trees)), call.arguments
+
+    started = None if _is_deployed(flow) else services.started_flow(flow)
+    arguments = dict(call.arguments)
+    for name, value in _changed_params(call, flow, started, services).items():
+        arguments[DERIVED_PREFIX + name] = value
+        trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)
+    if started is None:
+        return PeerAction(target.operation, _table(trees), flow=str(flow)), arguments
+    action = PeerAction(
+        target.operation, _table(trees), plan=started.encoded, base=started.base, retention=started.retention
+    )
+    return action, arguments
+
+
+def _changed_params(
+    call: StepCall, flow: StartableFlow, started: StartedFlow | None, services: Services
+) -> dict[str, Any]:
+    """Return the arguments for the params whose submitted form differs from their exact one. Raises InvalidParams."""
+    from graft.async_flows.peers.params import submitted_params  # lazy: it imports the library
+
+    stored = {
+        name.removeprefix(PARAM_PREFIX): value
+        for name, value in call.arguments.items()
+        if name.startswith(PARAM_PREFIX)
+    }
+    secrets = [name.removeprefix(PARAM_PREFIX) for name in call.spec.expressions]
+    changed = {}
+    for name, value in submitted_params(flow, started, stored, secrets, services).items():
+        # The JSON is compared, since Python takes 1, 1.0 and True for equal.
+        if msgspec.json.encode(value) != msgspec.json.encode(stored[name]):
+            changed[PARAM_PREFIX + name] = value
+    return changed
+
+
+def _is_deployed(flow: StartableFlow) -> bool:
+    """Return whether `flow` is the name of a deployed flow. Unlike in the library, a directory needs a slash."""
+    return isinstance(flow, str) and bool(FLOW_NAME.fullmatch(flow)) and not flow.endswith((".toml", ".py"))
+
+
+def _declared_name(flow: StartableFlow, name: str, services: Services) -> str:
+    """Return the name that the runs of a flow have. A file may declare another than `name`."""
+    if isinstance(flow, FlowFunction) or _is_deployed(flow):
+        return name
+    return services.started_flow(flow).plan.name
+
+
+def _table(trees: dict[str, Tree]) -> Tree:
+    return ("dict", *((("const", name), tree) for name, tree in trees.items()))
+
+
+@functools.lru_cache(maxsize=MAX_CACHED)
+def _template(name: str, action: Action) -> bytes:
+    return encode(Plan("call", (Block("flow", "call", (Node(name, action),)),)))
