@@ -70,7 +70,7 @@ def required_loads(s: State, command: Command) -> list[Want]:
             if command.plan not in s.plans:
                 loads.append(Want("plan", command.plan))
             if isinstance(command, StartRun):
-                loads += [Want("id", key) for key in aliases.keys_of(command)]
+                loads += [Want("id", key) for key in aliases.keys_of(command) if key not in s.known_ids]
         case FireTrigger(plan=plan):
             loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
             loads += [Want("plan", plan)] if plan not in s.plans else []

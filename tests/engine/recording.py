@@ -61,7 +61,7 @@ from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_expiry
 from tests.async_flows.sites import Site
 from tests.cluster.members import led_by_c, open_cluster
-from tests.engine import test_releases
+from tests.engine import test_peers, test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -379,6 +379,19 @@ async def releases(base: Path) -> None:
     assert shop.state.runs[1].base == "app:shop/C"
 
 
+async def peers(base: Path) -> None:
+    """Start and await a run with an alias, close a signal, and refuse a second start and a late signal."""
+    await trio.lowlevel.checkpoint()
+    runs = test_peers.Runs()
+    runs.begin(test_peers.start_call("run"), test_peers.call("close", "close", signal="item"))
+    runs.apply(runs.starting(alias="one", message=FirstSignal("m1", "item", b"1", "sent")))
+    assert runs.start_aliased("second", "m2")[0]
+    runs.settle((2, 0, 0))
+    runs.apply(runs.command(was_done=True, peer=runs.step().peer, value=b"{}"))
+    runs.activate()
+    assert runs.signal("item", "late").refused
+
+
 async def streams(base: Path) -> None:
     """Ignore a repeated and a stale batch of chunks, reset those of a lost attempt, and start a run with a request."""
     await trio.lowlevel.checkpoint()
@@ -411,6 +424,7 @@ TOGETHER: Final = {
     "failover": failover,
     "key_choice": key_choice,
     "claims": claims,
+    "peers": peers,
     "releases": releases,
     "streams": streams,
     "costs": costs,

@@ -136,11 +136,11 @@ async def test_only_rejected_decisions_are_reevaluated(
 ) -> None:
     """Regression: in-flight decisions were also repeated, adding load to a full log."""
     decided, lost = [0], [0]
-    decide, refused = Decisions._decide, Decisions._on_rejected
+    decide, refused = Decisions._decide, Decisions._retry_later
 
-    def counted(of: Decisions, effect: Decide) -> Decision | None:
+    def counted(of: Decisions, request) -> Decision | None:
         decided[0] += 1
-        return decide(of, effect)
+        return decide(of, request)
 
     def noted(of: Decisions, effects: list[Decide], error: Exception) -> None:
         lost[0] += len(effects)
@@ -154,7 +154,7 @@ async def test_only_rejected_decisions_are_reevaluated(
             lazy.add(node.member.host.orchestrator.decisions)
             ids = await start_runs(cluster, node)
             monkeypatch.setattr(Decisions, "_decide", counted)
-            monkeypatch.setattr(Decisions, "_on_rejected", noted)
+            monkeypatch.setattr(Decisions, "_retry_later", noted)
             await node.member.changes.transfer(None)
             successor = await cluster.leader()
             await until(lambda: all(is_final(successor, id) for id in ids), 120)

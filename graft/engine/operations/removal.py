@@ -56,6 +56,7 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
             s.write("keys", key, None)
         elif table == "values" and key[-1] == ALIASED:
             s.write("keys", value, None)
+            s.known_ids[value] = 0
     if len(rows) >= command.limit:
         return False
     s.write("live", run_key(command.run), None)

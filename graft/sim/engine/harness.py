@@ -59,6 +59,7 @@ from graft.engine.records import (
     Member,
     Scope,
     Step,
+    alias_key,
     decode_record,
     digest,
     encode_record,
@@ -738,6 +739,8 @@ def load_and_apply(engine: Engine, stored: dict[tuple[str, bytes], bytes], index
             store(engine, stored)
             if (data := stored.get(("runs", run_key(want.key)))) is not None:
                 engine.load([("runs", data)])
+                key = alias_key(engine.state.runs[want.key].alias)
+                engine.load_id(key, int.from_bytes(stored.get(("keys", key), b"\0"), "big"))
         elif want.what == "rows":
             store(engine, stored)
             run, limit = want.key
