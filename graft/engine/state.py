@@ -191,14 +191,9 @@ class State:
         self.listeners = Listeners(self._is_waiting)
         self.default_retry: Retry | None = None
         self.children: dict[ScopeKey, dict[int, None]] = {}  # live steps of a scope
-        self.hooks: dict[int, set[int]] = {}  # run -> its live hooks
-        self.aliases: dict[str, int] = {}  # those of live runs
-        self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
-        self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `Peer.no` and `Peer.topic`
         self.attempts: dict[str, dict[StepKey, None]] = {}  # member -> its running steps
         self.blocked: set[StepKey] = set()  # waiting and uncertain steps, for the inbox
-        self.timers: list[Timer] = []  # engine time
-        self.wakes: list[Timer] = []  # wall time
+        self._clear_timers_and_links()
         self.refill_at = 0  # when a rate-limited step can next start; 0 if none is waiting
 
         # The current command
@@ -223,6 +218,15 @@ class State:
         self.dirty: dict[Record, None] = {}
         self.previewed: dict[Record, None] = {}
         self.writes: list[Change] = []
+
+    def _clear_timers_and_links(self) -> None:
+        """Empty the timers, and the indexes that relate runs to each other."""
+        self.hooks: dict[int, set[int]] = {}  # run -> its live hooks
+        self.aliases: dict[str, int] = {}  # those of live runs
+        self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
+        self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `Peer.no` and `Peer.topic`
+        self.timers: list[Timer] = []  # engine time
+        self.wakes: list[Timer] = []  # wall time
 
     # Records
 
@@ -701,10 +705,7 @@ class State:
         self.has_type_limits = has_type_pools(self.pools)
         self.use_config()
         self.children, self.attempts = {key: {} for key in self.scopes}, {}
-        self.timers, self.wakes, self.hooks = [], [], {}
-        self.aliases = {}
-        self.descendants = {}
-        self.peer_calls = {}
+        self._clear_timers_and_links()
         self.blocked = {key for key, step in self.steps.items() if step.status in BLOCKED}
         self.zones = {member.id: member.zone for member in self.members.values()}
         for member in self.members.values():

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from graft.plan import actions
-from graft.plan.actions import ACTIONS, Action, evaluated_fields
+from graft.plan.actions import ACTIONS, ALL_ACTIONS, Action, evaluated_fields
 from graft.plan.error_types import FAMILIES
 from graft.plan.joins import JOINS, RULES
 from graft.plan.trees import Tree
@@ -26,7 +26,7 @@ MODULE_NAMES = sorted(path.stem for path in MODULES.glob("*.py") if "NodeKind(" 
 
 def test_every_action_class_is_registered() -> None:
     classes = {cls for _, cls in inspect.getmembers(actions, inspect.isclass) if issubclass(cls, Action)}
-    missing = {cls.__name__ for cls in classes - {Action} - set(ACTIONS.values())}
+    missing = {cls.__name__ for cls in classes - {Action} - set(ALL_ACTIONS.values())}
     assert not missing, f"add {missing} to ACTIONS in graft/plan/actions.py"
 
 
