@@ -5,8 +5,9 @@ Its files are bundled even for a local data directory, so that editing them does
 
 from __future__ import annotations
 
+import math
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any, Protocol
@@ -16,12 +17,15 @@ from attrs import evolve
 from graft.api.bundle_contents import BundleContents, SentBundle, collect_files, single_file
 from graft.api.bundles import absolute_base, bundle_base, reads_files, split_base
 from graft.api.deployments import Deploy
-from graft.api.operations import Request, Signal
+from graft.api.operations import Request, Resume, Signal
 from graft.api.protocol import RunReader, Service
 from graft.api.starts import Message, Start
-from graft.errors import UnknownRun
+from graft.api.validation import validate_alias
+from graft.errors import ErrorCode, RunConflict, UnknownRun
 from graft.plan import Plan
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
+from graft.plan.peers import ALIAS_PREFIX
+from graft.statuses import INTERRUPTED
 from graft.usercode.environments.flow_base import with_flow_file
 
 
@@ -88,16 +92,57 @@ async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any]
 
 
 async def submit_with_start(
-    service: Service, operation: Signal | Request, flow: str, params: Mapping[str, Any]
-) -> None:
-    """Send a signal or a request, and start its run from a deployed flow in the same commit if it does not exist."""
+    service: Service,
+    operation: Signal | Request,
+    flow: str,
+    params: Mapping[str, Any],
+    *,
+    wait_seconds: float = math.inf,
+    on_wait: Callable[[str], None] = lambda run_id: None,
+) -> str:
+    """Send a signal or a request, and start its run from a deployed flow in the same commit if it does not exist.
+
+    If the operation is for `@NAME`, a run with that alias is started unless an unfinished one has it. Should that run
+    have closed the signal, this calls `on_wait` with its id, and waits up to `wait_seconds` to start the next.
+
+    Returns:
+        The id of the run that has the message.
+    """
     operation = evolve(operation, id=operation.id or secrets.token_hex(8))
+    message = Message(operation.name, operation.data, operation.id, isinstance(operation, Request))
+    if operation.run_id.startswith(ALIAS_PREFIX):
+        start = await deployed_start(service, flow, params)
+        alias = validate_alias(operation.run_id.removeprefix(ALIAS_PREFIX))
+        start = evolve(start, alias=alias, message=message, wait_seconds=wait_seconds)
+        run_id = await _start_by_alias(service, start, on_wait)
+        if (await service.summary(run_id)).is_interrupted:
+            await service.submit(evolve(operation, run_id=run_id))  # This is a duplicate, for the reason below.
+        return run_id
+
     start = await deployed_start(service, flow, params, operation.run_id)
     try:
         await service.summary(operation.run_id)
     except UnknownRun:
-        message = Message(operation.name, operation.data, operation.id, isinstance(operation, Request))
         start = evolve(start, message=message)
     await service.start_run(start)  # for an existing run, this only checks its flow and params
     if start.message is None:
         await service.submit(operation)  # a front end may resume the run, or give it an environment
+    return operation.run_id
+
+
+async def _start_by_alias(service: Service, start: Start, on_wait: Callable[[str], None]) -> str:
+    """Perform a start with a message. If it has to wait for an interrupted run to finish, resume that first."""
+    try:
+        return await service.start_run(evolve(start, wait_seconds=0))
+    except RunConflict as error:
+        if error.code != ErrorCode.SIGNAL_CLOSED:
+            raise
+    run = await service.summary(ALIAS_PREFIX + start.alias)
+    on_wait(run.run_id)
+    if run.paused == INTERRUPTED:
+        try:
+            await service.submit(Resume(run.run_id))
+        except RunConflict:
+            if (await service.summary(run.run_id)).paused == INTERRUPTED:  # noqa: ASYNC120 - or another sender did it
+                raise
+    return await service.start_run(start)

@@ -7,11 +7,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
-from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service
+from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service, run_id_of
 from graft.app.data_directory import LAST, match_run_id
 from graft.errors import NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
+from graft.plan.peers import ALIAS_PREFIX
 from graft.platform.wall_clock import now_ms
 from graft.statuses import APPROVAL, FINAL, INTERRUPTED, JOB_PREFIX, MANUAL
 
@@ -22,8 +23,13 @@ MAX_PREFIX_MATCHES = 1000  # runs to fetch when matching an id prefix
 REMOVAL_BATCH_SIZE: Final = 200
 
 
-async def resolve_run_id(source: RunReader, name: str) -> str:
-    """Resolve an id, a unique id prefix or `last` to a run id. Raises UnknownRun and UsageError."""
+async def resolve_run_id(source: RunReader, name: str, answer_id: str = "") -> str:
+    """Resolve an id, a unique id prefix, `@ALIAS` or `last` to a run id. Raises UnknownRun and UsageError.
+
+    For `answer_id`, see `Client.resolve_alias`.
+    """
+    if name.startswith(ALIAS_PREFIX):
+        return await run_id_of(source, name, answer_id)
     if name in LAST or not name:
         newest = await source.list(1)
     else:

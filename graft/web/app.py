@@ -17,6 +17,7 @@ from starlette.routing import Route as Endpoint
 from starlette.routing import Router
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from graft.api.protocol import run_id_of
 from graft.errors import GraftError, UsageError
 from graft.observability.audit import CALLED, Audit, AuditRecord, RepeatFilter, log_audit_record
 from graft.service.audit.requests import AUDITED, AuditedRequest
@@ -186,6 +187,8 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
         arguments["service"] = await services.enter_async_context(call.backend.writing(call.caller))
 
     async def respond(request_id: str) -> Response:
+        if route.needs_alias_resolved(request.path_params):
+            arguments["run_id"] = await _resolve_alias(call, arguments)
         result = await call_handler(
             route, call, arguments | ({"request_id": request_id} if "request_id" in hints else {})
         )
@@ -196,6 +199,14 @@ async def _invoke(route: Route, call: Call, services: AsyncExitStack) -> Respons
     if has_key:
         return await idempotency.respond_once(route, call, arguments["service"], data, respond)
     return await respond("")
+
+
+async def _resolve_alias(call: Call, arguments: Mapping[str, Any]) -> str:
+    """Return the id of the run that the path names, so that the whole request is about one run."""
+    if reader := arguments.get("service") or arguments.get("reader"):
+        return await run_id_of(reader, arguments["run_id"])
+    async with call.backend.reading(call.caller) as reader:
+        return await run_id_of(reader, arguments["run_id"])
 
 
 def _client_error(route: Route, error: Exception) -> GraftError:

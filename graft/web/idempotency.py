@@ -5,7 +5,7 @@ A rejected request (4xx) releases the key.
 
 A claim without a response means that the request is in progress, or that its member failed. A handler that declares
 `request_id` then runs again with the claim's id, which the engine deduplicates. For any other handler, a second run
-could take effect twice, so the repeat is rejected.
+could take effect twice, so the repeat is rejected. The same holds if an alias may name another run by now.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ async def respond_once(
         raise HttpError(409, "idempotency_key_reused", message, hint="use a new key for each request")
     if receipt.response:
         return _decode(receipt.response)
-    if receipt != claim and "request_id" not in route.hints:
+    may_repeat = "request_id" in route.hints and not route.needs_alias_resolved(call.request.path_params)
+    if receipt != claim and not may_repeat:
         message = f"the first request with this {HEADER} is in progress or was interrupted"
         hint = "try again; if this persists, check whether it took effect before you use a new key"
         raise HttpError(409, "outcome_unknown", message, hint=hint)

@@ -80,6 +80,8 @@ class _Builder:
             schema |= options[0]
         if not parameter.is_required and parameter.default:
             schema["default"] = parameter.default
+        if (parameter.name, parameter.location) == ("run_id", "path"):
+            schema.setdefault("description", "The id of a run, or `@NAME` for the run that an alias names.")
         described = {"description": schema.pop("description")} if "description" in schema else {}
         return {
             "name": parameter.name,

@@ -59,6 +59,7 @@ STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
     (errors.Unreachable, 503, "unreachable"),
     (errors.GraftError, 500, "internal"),
 )
+CONFLICT_CODES: Final = (errors.ErrorCode.SIGNAL_CLOSED, errors.ErrorCode.MAILBOX_FULL)  # instead of `conflict`
 REJECTIONS: Final = {  # by `Rejected.reason`; any other is 503
     errors.NoRoom.REASON: 507,
     errors.TOO_OLD: 409,
@@ -120,6 +121,8 @@ def to_problem(error: GraftError) -> Problem:
         status, code = error.status, error.code
     elif isinstance(error, errors.UnknownRun) and error.code == errors.ErrorCode.UNKNOWN_STEP:
         status, code = 404, "unknown_step"
+    elif isinstance(error, errors.RunConflict) and error.code in CONFLICT_CODES:
+        status, code = 409, str(error.code)
     elif isinstance(error, errors.Rejected):
         status, code = REJECTIONS.get(error.reason, 503), error.reason
     else:

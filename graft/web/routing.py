@@ -22,7 +22,7 @@ from __future__ import annotations
 import importlib
 import inspect
 import pkgutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, cached_property
 from typing import Annotated, Any, Final, Literal, TypeVar, get_origin, get_type_hints
 
@@ -33,6 +33,7 @@ from starlette.requests import Request
 
 from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit
+from graft.plan.peers import ALIAS_PREFIX
 from graft.web import routes
 from graft.web.backend import Backend, Caller
 
@@ -118,6 +119,7 @@ class Route:
         schema: The record that such a response contains, for the OpenAPI document.
         max_body_bytes: None for the configured `WebhookLimit`. The handler must then reject a longer, cut-off body.
         replayable: False if the response must not be stored for an `Idempotency-Key`, because it contains a secret.
+        resolves_alias: True if the handler deals with an `@NAME` in `run_id`. Any other receives the id of the run.
     """
 
     method: Literal["GET", "POST", "PUT", "DELETE"]
@@ -129,6 +131,7 @@ class Route:
     schema: Any = None
     max_body_bytes: int | None = MAX_BODY_BYTES
     replayable: bool = True
+    resolves_alias: bool = False
 
     @property
     def name(self) -> str:
@@ -142,6 +145,10 @@ class Route:
     @property
     def accepts_idempotency_key(self) -> bool:
         return self.replayable and self.method != "GET" and self.rule != PUBLIC and "service" in self.hints
+
+    def needs_alias_resolved(self, path_params: Mapping[str, Any]) -> bool:
+        """Return whether a request names its run by an alias, which the dispatcher has to resolve."""
+        return not self.resolves_alias and str(path_params.get("run_id", "")).startswith(ALIAS_PREFIX)
 
     @cached_property
     def hints(self) -> dict[str, Any]:

@@ -39,6 +39,7 @@ MAX_TARGETS: Final = 1000
 TARGETS: Final = ("run_id", "run_ids", "name", "schedule", "schedules", "member", "target", "ids", "node", "bundle")
 DETAILS: Final = (
     "act",
+    "alias",
     "path",
     "answer",
     "role",
@@ -65,6 +66,12 @@ class AuditedRequest:
 
     def describe(self, fields: Mapping[str, Any]) -> None:
         """Add the fields of the request or the response that identify what it affects."""
+        if fields.get("alias") or "aliased_id" in fields:
+            # The id in a start with an alias is only for a run that it may create.
+            fields = {**fields, "run_id": fields.get("aliased_id")}
+        run_id = fields.get("run_id")
+        if self._start is not None and run_id and unqualified(run_id) != self._start.target:
+            self._start = None  # The alias named an existing run, so no command has stored the record.
         for name, value in fields.items():
             if (name in TARGETS or name in DETAILS) and value:
                 values = [value] if isinstance(value, (str, int)) else value[:MAX_TARGETS]

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from attrs import Factory, asdict, frozen
+from attrs import Factory, asdict, evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, ScheduleView, TriggerView, VersionView
 from graft.api.params import ParamView, RunParams, param_view, reusable_params
 from graft.api.protocol import RunReader, Service
+from graft.api.validation import validate_alias
 from graft.app.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.app.analysis.health import KnownFlow, known_flow, known_flows
 from graft.app.file_diffs import FileDiff, diff_file
@@ -66,10 +67,15 @@ class VersionChanges:
 
 @frozen
 class StartFlowRequest:
-    """Params, of which missing ones get their defaults. Repeating a start with the same `run_id` returns that run."""
+    """Params, of which missing ones get their defaults. Repeating a start with the same `run_id` returns that run.
+
+    Attributes:
+        alias: A name for successive runs, instead of `run_id`. If an unfinished run has it, that run is returned.
+    """
 
     params: dict[str, Any] = Factory(dict)
     run_id: str | None = None
+    alias: str | None = None
 
 
 @frozen
@@ -134,7 +140,10 @@ async def get_run_params(reader: RunReader, run_id: str) -> RunParams:
 async def start_flow(service: Service, name: str, body: StartFlowRequest, request_id: str) -> StartedRun:
     """Start a run of a deployed flow."""
     run_id = body.run_id or (f"{name}-{request_id}" if request_id else None)
-    return StartedRun(await service.start_run(await deployed_start(service, name, body.params, run_id)))
+    start = await deployed_start(service, name, body.params, run_id)
+    if body.alias is not None:
+        start = evolve(start, alias=validate_alias(body.alias, body.run_id))
+    return StartedRun(await service.start_run(start))
 
 
 async def roll_back_flow(service: Service, name: str, body: RollbackRequest) -> DeploymentSummary:

@@ -22,7 +22,7 @@ from graft.api.interaction import (
     check_after,
     wait_for_reply,
 )
-from graft.api.protocol import RunReader, Service
+from graft.api.protocol import RunReader, Service, with_run_id
 from graft.errors import GraftError, UsageError
 from graft.plan.calls import MAX_REQUEST_ID
 from graft.web.live import END, EVENT_STREAM, KEEPALIVE, RETRY, Watchers, message
@@ -51,10 +51,11 @@ class RunRequest:
 
 @frozen
 class RunReply:
-    """The reply of a flow, and the id of its request."""
+    """The reply of a flow, and the ids of its request and its run."""
 
     id: str
     value: Any
+    run_id: str
 
 
 async def get_state(reader: RunReader, run_id: str, after: Version = 0, wait: Wait = 0) -> PublishedView:
@@ -63,13 +64,18 @@ async def get_state(reader: RunReader, run_id: str, after: Version = 0, wait: Wa
 
 
 async def send_request(service: Service, run_id: str, body: RunRequest, request_id: str) -> Response:
-    """Send a request to an async flow, and return its reply. With `start`, start the run if it does not exist."""
+    """Send a request to an async flow, and return its reply. With `start`, start the run if it does not exist.
+
+    With `start` and `@NAME`, a run with that alias is started unless an unfinished one has it.
+    """
     id = body.id or request_id or secrets.token_hex(8)
     request = operations.Request(run_id, body.name, body.data, id)
     if body.start is None:
+        request = await with_run_id(service, request)
         await service.submit(request)
+        run_id = request.run_id
     else:
-        await submit_with_start(service, request, body.start.flow, body.start.params)
+        run_id = await submit_with_start(service, request, body.start.flow, body.start.params)
     reply = await service.reply(run_id, id)
     with trio.move_on_after(body.wait if reply.status == "pending" else 0):
         reply = await wait_for_reply(service, run_id, id)
@@ -77,7 +83,7 @@ async def send_request(service: Service, run_id: str, body: RunRequest, request_
         hint = f"the request stands: repeat it with the id {id} to wait again"
         raise HttpError(504, "reply_pending", f"run {run_id} has not replied in {body.wait:g} s", hint=hint)
     try:
-        return json_response(RunReply(id, reply.result()))
+        return json_response(RunReply(id, reply.result(), run_id))
     except GraftError as error:
         return problem_response(error)  # raising it would free the idempotency key of a request that was handled
 
@@ -106,7 +112,7 @@ async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes
 
 ROUTES = (
     Route("GET", "/runs/{run_id}/state", get_state, "Workflows/Published"),
-    Route("POST", "/runs/{run_id}/request", send_request, "Workflows/Act", schema=RunReply),
+    Route("POST", "/runs/{run_id}/request", send_request, "Workflows/Act", schema=RunReply, resolves_alias=True),
     Route(
         "GET",
         "/runs/{run_id}/chunks",

@@ -13,7 +13,7 @@ from msgspec import Meta
 from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
 from graft.api.json_records import walk_steps
-from graft.api.protocol import Service
+from graft.api.protocol import Service, run_id_of, with_run_id
 from graft.errors import ErrorCode, GraftError, RunConflict
 from graft.statuses import FINAL
 from graft.web.problems import Problem, to_problem
@@ -23,6 +23,7 @@ from graft.web.routing import Route
 ACT: Final = "Workflows/Act"
 MAX_BULK_RUNS: Final = 200
 BULK_CONCURRENCY: Final = 16
+CLOSED_SECONDS: Final = 30.0  # for a run that has closed a signal to finish
 
 StepPath = Annotated[str, Meta(min_length=1, description="The path of a step, such as `deploy/upload[2]`.")]
 
@@ -175,34 +176,40 @@ async def reject_step(service: Service, run_id: str, body: RejectRequest, reques
 
 
 async def signal_run(service: Service, run_id: str, body: SignalRequest, request_id: str) -> None:
-    """Send a signal to the first step that waits for it, now or later. With `start`, start the run if necessary."""
+    """Send a signal to the first step that waits for it, now or later. With `start`, start the run if necessary.
+
+    With `start` and `@NAME`, a run with that alias is started unless an unfinished one has it. If that one has closed
+    the signal, the request waits up to 30 seconds for it to finish, and then fails with the code `signal_closed`.
+    """
     signal = operations.Signal(run_id, body.name, body.data, request_id)
     if body.start is None:
-        await service.submit(signal)
+        await service.submit(await with_run_id(service, signal))
     else:
-        await submit_with_start(service, signal, body.start.flow, body.start.params)
+        await submit_with_start(service, signal, body.start.flow, body.start.params, wait_seconds=CLOSED_SECONDS)
 
 
 async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
     """Cancel several runs."""
     request = TargetRequest(reason=body.reason)
-    return await for_each_run(body.run_ids, lambda run_id: cancel_run(service, run_id, request))
+    return await for_each_run(service, body.run_ids, lambda run_id: cancel_run(service, run_id, request))
 
 
 async def choose_keys_of_runs(service: Service, body: BulkKeysRequest) -> BulkResult:
     """Choose the idempotency keys of several runs."""
     request = KeysRequest(body.keys, body.reason, body.force)
-    return await for_each_run(body.run_ids, lambda run_id: choose_keys(service, run_id, request))
+    return await for_each_run(service, body.run_ids, lambda run_id: choose_keys(service, run_id, request))
 
 
-async def for_each_run(run_ids: Iterable[str], operation: Callable[[str], Awaitable[None]]) -> BulkResult:
+async def for_each_run(
+    service: Service, run_ids: Iterable[str], operation: Callable[[str], Awaitable[None]]
+) -> BulkResult:
     run_ids = list(dict.fromkeys(run_ids))
     remaining, failures = iter(run_ids), dict[str, BulkFailure]()
 
     async def work() -> None:
         for run_id in remaining:
             try:
-                await operation(run_id)
+                await operation(await run_id_of(service, run_id))
             except GraftError as error:
                 is_blocked = isinstance(error, RunConflict) and error.code == ErrorCode.KEY_HELD
                 failures[run_id] = BulkFailure(run_id, to_problem(error), is_blocked)
@@ -225,7 +232,7 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/resolve", resolve_step, ACT),
     Route("POST", "/runs/{run_id}/approve", approve_step, ACT),
     Route("POST", "/runs/{run_id}/reject", reject_step, ACT),
-    Route("POST", "/runs/{run_id}/signal", signal_run, ACT),
+    Route("POST", "/runs/{run_id}/signal", signal_run, ACT, resolves_alias=True),
     Route("POST", "/bulk/cancel", cancel_runs, ACT),
     Route("POST", "/bulk/choose-keys", choose_keys_of_runs, ACT),
 )

@@ -110,7 +110,7 @@ async def retry_runs(service: Service, body: BulkRetryRequest) -> BulkResult:
     """Retry several runs, optionally on another version."""
     request = RetryRequest(None, body.reason, body.version, body.force)
     async with open_version_files(service) as find_stale:
-        return await for_each_run(body.run_ids, lambda run_id: _retry(service, run_id, request, find_stale))
+        return await for_each_run(service, body.run_ids, lambda run_id: _retry(service, run_id, request, find_stale))
 
 
 async def _retry(service: Service, run_id: str, request: RetryRequest, find_stale: FindStale) -> None:

@@ -12,7 +12,7 @@ import click
 from attrs import evolve
 
 from graft.api import exit_codes
-from graft.api.operations import Approve, Reject, Request, Resume, Signal
+from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
 from graft.app.data_directory import find_step
 from graft.app.interrupts import Interrupts
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
@@ -44,7 +44,7 @@ start_option = click.option(
     "flow",
     type=Utf8String(),
     metavar="FLOW",
-    help="If RUN does not exist, start it from this deployed flow.",
+    help="If RUN does not exist, start it from this deployed flow. For @ALIAS, also if its run has finished.",
 )
 params_option = click.option("--params", metavar="JSON", help="With --start: the params of the run, as an object.")
 
@@ -110,10 +110,12 @@ async def _send(engine: Service, operation: Signal | Request, start: tuple[str, 
     """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
     from graft.api.deployed_flows import submit_with_start
 
+    def report_wait(run_id: str) -> None:
+        note(f"run {run_id} has closed the signal {operation.name}: waiting for it to finish, to start the next run")
+
     if start is not None:
-        await submit_with_start(engine, operation, *start)
-        return operation.run_id
-    run_id = await resolve_run_id(engine, operation.run_id)
+        return await submit_with_start(engine, operation, *start, on_wait=report_wait)
+    run_id = await resolve_run_id(engine, operation.run_id, answer_id(operation))
     await engine.submit(evolve(operation, run_id=run_id))
     return run_id
 

@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 from attrs import evolve
@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from graft.plan import Plan
     from graft_dsl import Compiled
 
+ALIAS_VARIABLE: Final = "GRAFT_ALIAS"
+
 
 @click.command("run", cls=RunCommand)
 @click.argument("flow", metavar="FLOW")
@@ -56,6 +58,12 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--id", "run_id", metavar="KEY", help="The run id. Repeating an id with the same parameters reuses that run."
+)
+@click.option(
+    "--alias",
+    metavar="NAME",
+    envvar=ALIAS_VARIABLE,
+    help="A name for successive runs, which commands accept as @NAME. An unfinished run with this alias is reused.",
 )
 @click.option(
     "--from",
@@ -132,6 +140,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         warn("--env-file applies only to this command: steps use the server's environment")
     if options["run_id"] is not None:
         check_id(options["run_id"])
+    _check_alias(options)
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
@@ -153,6 +162,19 @@ def command(ctx: click.Context, /, **options: Any) -> int:
         print_dry_run(compiled, params, selection, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
     return _start(compiled, params, selection, options, ctx.meta[INTERRUPTS])
+
+
+def _check_alias(options: dict[str, Any]) -> None:
+    """Raise UsageError if the alias is invalid, or does not go with the other options."""
+    # The variable is for this run alone, and not for the runs that its steps start.
+    os.environ.pop(ALIAS_VARIABLE, None)
+    if options["alias"] is None:
+        return
+    from graft.api.validation import validate_alias
+
+    validate_alias(options["alias"], options["run_id"])
+    if options["from_node"] or options["only"]:
+        raise UsageError("--from and --only always start a new run, so they cannot be used with an alias")
 
 
 def _for_app(ctx: click.Context, compiled: Compiled, options: dict[str, Any]) -> Compiled:
@@ -280,20 +302,23 @@ def _start(
     # Choosing the id here makes the start idempotent, even if it is retried against another process.
     run_id = options["run_id"] or new_run_id(plan.name, now_ms(), secrets.randbits(20))
     location: Location = options["location"]
+    is_reused = False  # True once the alias has turned out to name an unfinished run
     _mention_reuse(selection)
 
     async def start(engine: Service) -> bool:
         """Start the run. Return False if a run with this id has already finished."""
-        nonlocal plan
+        nonlocal plan, run_id, is_reused
+        if is_reused:  # The owner has changed since. Starting again could create the next run.
+            return True
         await _check_anchors(engine, selection)
         if has_validators(plan) and selection is None and not options["deployed"]:
             from graft.app.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(engine, plan, warn)
-        if options["run_id"] is None:
-            await _mention_interrupted(engine, plan.name, run_id, location)
-        else:
+        if options["run_id"] is not None:
             plan = await with_run_executor(engine, run_id, plan)
+        elif options["alias"] is None:
+            await _mention_interrupted(engine, plan.name, run_id, location)
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, params, options)
         interrupts.note = ""  # from now on there may be something to resume
@@ -306,8 +331,13 @@ def _start(
             excluded=frozenset(selection.excluded if selection else ()),
             no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
             retention=None if options["deployed"] else compiled.retention,
+            alias=options["alias"] or "",
         )
-        await engine.start_run(request)
+        started_id = await engine.start_run(request)
+        if request.alias and started_id != run_id:
+            run_id = started_id
+            is_reused = True
+            note(f"run {run_id} has the alias {request.alias} and has not finished, so nothing was started")
         if finished is not None:
             note(_already_finished(finished, location))
         await _warn_unschedulable(engine, plan)
@@ -315,9 +345,9 @@ def _start(
 
     async def start_detached(engine: Service) -> int:
         is_active = await start(engine)
-        if options["run_id"] is not None:
+        if options["run_id"] is not None or is_reused:
             await resume_if_interrupted(engine, run_id)
-        _print_started(run_id, location, is_active=is_active, as_json=options["as_json"])
+        _print_started(run_id, location, is_active=is_active and not is_reused, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
 
     async def body(engine: Service) -> int:
@@ -325,7 +355,8 @@ def _start(
         interrupts.exit_text = detached_text(engine, run_id, location.flags, persistent=not options["ephemeral"]) + "\n"
         await start(engine)
         attend = _with_dashboard if options["ui"] else _follow_run
-        return await attend(engine, run_id, plan, options, interrupts)
+        new_plan = plan if options["run_id"] is None and not is_reused else None
+        return await attend(engine, run_id, new_plan, options, interrupts)
 
     if options["detach"]:
         return run_detached(location, interrupts, start_detached)
@@ -409,17 +440,19 @@ async def _warn_unschedulable(engine: Service, plan: Plan) -> None:
 
 
 async def _with_dashboard(
-    engine: Service, run_id: str, plan: Plan, options: dict[str, Any], interrupts: Interrupts
+    engine: Service, run_id: str, new_plan: Plan | None, options: dict[str, Any], interrupts: Interrupts
 ) -> int:
     from graft.web.backends.connected import ConnectedBackend
     from graft.web.local import open_local_web
 
     async with open_local_web(ConnectedBackend(engine, options["location"])) as links:
         note(f"{links.shared}run/{run_id}")
-        return await _follow_run(engine, run_id, plan, options, interrupts)
+        return await _follow_run(engine, run_id, new_plan, options, interrupts)
 
 
-async def _follow_run(engine: Service, run_id: str, plan: Plan, options: dict[str, Any], interrupts: Interrupts) -> int:
+async def _follow_run(
+    engine: Service, run_id: str, new_plan: Plan | None, options: dict[str, Any], interrupts: Interrupts
+) -> int:
     from graft.cli.session import attach_to_run, resume_if_interrupted
 
     interrupted = await resume_if_interrupted(engine, run_id)
@@ -430,7 +463,7 @@ async def _follow_run(engine: Service, run_id: str, plan: Plan, options: dict[st
         as_json=options["as_json"],
         wait=not options["no_wait"],
         fresh=not interrupted,
-        new_plan=plan if options["run_id"] is None else None,
+        new_plan=new_plan,
         flags="" if options["ephemeral"] else options["location"].flags,
         persistent=not options["ephemeral"],
         verbosity=options["verbosity"],
