@@ -58,6 +58,10 @@ class GraftError(Exception):
 class ErrorCode(StrEnum):
     """The values of `UsageError.code`. They cross the wire, so they never change."""
 
+    ALIAS_HELD = "alias_held"
+    """A retry needs its run's alias, which an unfinished run has."""
+    AWAITED = "awaited"
+    """A run cannot be removed, because another run has yet to read its outcome."""
     DRY_RUN_PASSED = "dry_run_passed"
     """An upgrade that was only to be checked has passed its checks."""
     KEY_HELD = "key_held"

@@ -155,6 +155,11 @@ class StepView:
         return self.status == "waiting" and self.reason.startswith(AWAITING)
 
     @property
+    def awaits_run(self) -> bool:
+        """True if the step waits for `other_run`."""
+        return self.status == "waiting" and bool(self.other_run)
+
+    @property
     def lacks_worker(self) -> bool:
         """True if the step waits for a worker of its app to connect."""
         return self.status == "waiting" and self.reason.startswith(UNPLACEABLE + NO_APP_WORKER)
@@ -180,6 +185,8 @@ class RunSummary:
         app: The app whose workers run it, if any. `release` is the release that it belongs to now.
         alias: The alias that it was started with, if any. That may name a later run by now.
         starter: The id of the run whose flow started it, if any.
+        awaited_run: If it has nothing to do but wait, and waits for other runs, the id of the first of those. Unlike
+            `waiting`, this does not mean that it needs a user.
     """
 
     run_id: str
@@ -203,9 +210,12 @@ class RunSummary:
     release: str = ""
     alias: str = ""
     starter: str = ""
+    awaited_run: str = ""
 
     @property
     def condition(self) -> str:
+        if self.awaited_run and self.status == "running" and not self.paused:
+            return "waiting"
         return condition(self.status, self.paused, self.waiting)
 
     @property

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from graft.api.json_records import walk_steps
 from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service, run_id_of
 from graft.app.data_directory import LAST, match_run_id
-from graft.errors import NoQuorum, RunConflict, UnknownRun, UsageError
+from graft.errors import ErrorCode, NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.ids import HOOK_MARK
 from graft.plan.peers import ALIAS_PREFIX
@@ -86,6 +86,26 @@ async def remove_runs(engine: Service, run_ids: Sequence[str], reason: str = "")
     for at in range(0, len(run_ids), REMOVAL_BATCH_SIZE):
         removed += await engine.remove(run_ids[at : at + REMOVAL_BATCH_SIZE], reason)
     return removed
+
+
+async def prune_runs(engine: Service, run_ids: Sequence[str], notify: Callable[[str], None]) -> list[str]:
+    """Like `remove_runs`, but skip and report the runs that another run still waits for."""
+    removed: list[str] = []
+    for at in range(0, len(run_ids), REMOVAL_BATCH_SIZE):
+        removed += await _remove_unless_awaited(engine, run_ids[at : at + REMOVAL_BATCH_SIZE], notify)
+    return removed
+
+
+async def _remove_unless_awaited(engine: Service, run_ids: Sequence[str], notify: Callable[[str], None]) -> list[str]:
+    try:
+        return list(await engine.remove(run_ids))
+    except RunConflict as error:
+        if error.code != ErrorCode.AWAITED:
+            raise
+        if len(run_ids) == 1:
+            notify(f"skipped: {error.message}")
+            return []
+    return [removed for run_id in run_ids for removed in await _remove_unless_awaited(engine, [run_id], notify)]
 
 
 def runs_to_prune(runs: Sequence[RunSummary], finished_before: int, keep: int, flow: str | None) -> list[RunSummary]:

@@ -37,6 +37,7 @@ from graft.config.oidc import OidcSettings
 from graft.config.rate_limits import RateLimitSettings
 from graft.plan.actions import SLOTS
 from graft.plan.deployment import RETAIN_PAYLOADS_SECONDS
+from graft.plan.peers import MAX_DESCENDANTS
 from graft.plan.pools import parse_rate
 from graft.plan.quantities import MAX_CPUS
 
@@ -464,6 +465,13 @@ class EngineSettings:
         "Unfinished runs in the cluster at which starts are rejected. 0 means unlimited. "
         "Read from the founders at bootstrap.",
         check=at_least(0),
+    )
+    max_descendants: int = setting(
+        MAX_DESCENDANTS,
+        "Unfinished runs that may descend from one outside start, through flows that start other runs. The leader's "
+        "value applies.",
+        check=at_least(1),
+        kw_only=True,
     )
     pools: Mapping[str, int] = setting(
         {},

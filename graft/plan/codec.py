@@ -19,7 +19,7 @@ import attrs
 import msgspec
 
 from graft.errors import PlanError, PlanFormatUnknown
-from graft.plan.actions import ALL_ACTIONS, Action, ExecAction, PythonAction, RunAction
+from graft.plan.actions import ALL_ACTIONS, Action, ExecAction, PeerAction, PythonAction, RunAction, ValueAction
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
@@ -98,12 +98,22 @@ def encode(plan: Plan) -> bytes:
 def encode_for_client(plan: Plan) -> bytes:
     """Encode a plan for a response, so that an older client can display and restart it.
 
-    Such a client rejects unknown keys in the plan, but ignores them next to it. Its runs get private hosts.
+    Such a client rejects unknown keys in the plan, but ignores them next to it. Its runs get private hosts, and it
+    sees a placeholder for a call of another run.
     """
     document = _plan_document(plan)
     document.pop(VALIDATORS_MARKER, None)
     optional = {"hosts": document.pop("hosts")} if "hosts" in document else {}
+    if any(isinstance(node.action, PeerAction) for node in plan.root.nodes):
+        optional["full_plan"] = document
+        document = _plan_document(_with_placeholders(plan))
     return _encoder.encode({"format": FORMAT, "plan": document} | optional)
+
+
+def _with_placeholders(template: Plan) -> Plan:
+    """Return the template of a call of another run with a kind of node that every release knows."""
+    nodes = tuple(Node(node.name, ValueAction(("const", None))) for node in template.root.nodes)
+    return attrs.evolve(template, blocks=(attrs.evolve(template.root, nodes=nodes),))
 
 
 def plan_hash(plan: Plan) -> str:
@@ -133,7 +143,9 @@ def decode(data: bytes) -> Plan:
                 f"this plan has format {version}; this version of Graft reads formats up to {FORMAT}",
                 hint="use the version of Graft that wrote it, or a newer one",
             )
-        if "hosts" in document:  # see `encode_for_client`
+        if "full_plan" in document:  # see `encode_for_client`
+            document["plan"] = document["full_plan"]
+        if "hosts" in document:
             document["plan"]["hosts"] = document["hosts"]
         return _plan(document["plan"])
     except KeyError as error:

@@ -52,6 +52,9 @@ MAX_MESSAGE_BYTES: Final = 256 << 10
 MAX_DESCENDANTS: Final = 10_000
 """The default limit on the unfinished runs that descend from one outside start."""
 
+DESCENDANTS_VARIABLE: Final = "GRAFT_ENGINE__MAX_DESCENDANTS"
+"""The variable for the setting `engine.max_descendants`, which a local engine reads too."""
+
 UNKNOWN_RUN: Final = "run.unknown"
 UNKNOWN_FLOW: Final = "run.unknown_flow"
 INVALID: Final = "run.invalid"

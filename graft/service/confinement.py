@@ -16,7 +16,7 @@ from graft.plan import Plan
 
 T = TypeVar("T")
 
-_RUN: Final = ("run_id", "name", "schedule", "alias", "starter")
+_RUN: Final = ("run_id", "name", "schedule", "alias", "starter", "awaited_run")
 QUALIFIED_FIELDS: Final = {
     "AddedNodes": ("plan",),
     "AppView": ("name",),

@@ -41,16 +41,18 @@ from graft.engine.effects import Happened
 from graft.engine.failover import CHOSEN, NO_CHOICE
 from graft.engine.operations.answers import CLOSED, TOO_LATE, TOO_MANY, waiting_step
 from graft.engine.records import NONE, Run, Step
+from graft.engine.registries import aliases
 from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler.admission import KEY_HELD
 from graft.engine.state import State
 from graft.engine.steps import RESTART
 from graft.errors import ErrorCode, RunConflict, UsageError, too_old, unknown_step
-from graft.namespaces import DEFAULT_NAMESPACE
+from graft.namespaces import DEFAULT_NAMESPACE, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import names_of
+from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.undo_blocks import undone_path
 from graft.service.answers import AnswerValidator, WaitAnswer, check_size, has_answer
 from graft.service.attribution import format_attribution
@@ -622,13 +624,27 @@ class Runs(RunReader):
                     f"run {run.id} has not finished: {run.status}",
                     hint=f"only finished runs can be removed; cancel it with `graft cancel {run.id}`",
                 )
+            self._check_is_not_awaited(run)
         for batch in batches:
             await self._host.submitter.request(removal_command(batch, **self._host.stamp()))
             for run in batch:
+                self._check_is_not_awaited(run)
                 self._raise_if_rejected("it was reopened in the meantime", run, self._view.run(run.no) is None)
         for observer in self._host.observers if runs else ():
             observer.runs_removed(f"removed {description} ({', '.join(run.id for run in runs)})", by)
         return [run.id for run in runs]
+
+    def _check_is_not_awaited(self, run: Run) -> None:
+        """Raise RunConflict if a step of another run has yet to read the outcome of this one."""
+        state = self._host.engine.state
+        key = next(chain.from_iterable(state.peer_calls.get(run.no, {}).values()), None)
+        if key is not None:
+            waiter = unqualified(state.runs[key[0]].id)
+            raise RunConflict(
+                f"run {run.id} cannot be removed until run {waiter} has read its outcome",
+                hint=f"continue that run with `graft resume {waiter}`, or stop it with `graft cancel {waiter}`",
+                code=ErrorCode.AWAITED,
+            )
 
     async def uncache(self, node: str = "", namespace: str | None = None) -> int:
         """Delete the cached results that `cached(node)` selects, and return their number."""
@@ -696,6 +712,10 @@ def _conflict(run: Run, rejection: str) -> RunConflict:
         code = ErrorCode.KEYS_ALREADY_CHOSEN
     elif rejection.endswith(KEY_HELD):
         code = ErrorCode.KEY_HELD
+    elif rejection.endswith(aliases.HELD):
+        code = ErrorCode.ALIAS_HELD
+        holder = ALIAS_PREFIX + unqualified(run.alias)
+        hint = f"try again when that run has finished, or stop it with `graft cancel {holder}`"
     elif rejection == CLOSED:
         code = ErrorCode.SIGNAL_CLOSED
         hint = "the signal was not delivered; a signal with a start and an alias waits, and goes to the next run"

@@ -66,6 +66,7 @@ CAUSE_CODES: Final = {
     "job": "its job is pending or running on an external executor",
     "timer": "waiting for a timer",
     "signal": "waiting for a signal",
+    "run": "waiting for another run, or the reason why that run is not finished",
     "person": "waiting for a user, or decided by one",
     "paused": "the run is paused or interrupted",
     "doubt": "the step may run only once, and its outcome is uncertain",
@@ -196,6 +197,8 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield from _awaited_calls(tree, step)
     elif step.reason == DEADLINE:
         yield Cause("timer", "the deadline has not expired", until=step.due_at)
+    elif step.awaits_run:
+        yield Cause("run", f"it waits for run {step.other_run}: see `graft explain {step.other_run}`")
     elif step.lacks_worker:
         yield Cause("worker", f"it continues when a worker connects: {start_worker_hint(tree.view.app)}")
     elif tree.awaits_release(step):

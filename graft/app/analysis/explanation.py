@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 from attrs import frozen
 
+from graft.api.json_records import walk_steps
 from graft.api.timestamps import iso
 from graft.app.analysis.causes import Cause, find_causes, upstream_causes
 from graft.app.analysis.critical_path import PathLink, critical_path
 from graft.app.analysis.run_tree import RunTree
 from graft.app.analysis.time_spent import ACTIVITIES, Interval, TimeSpent
+from graft.errors import UnknownRun
+from graft.formatting import status_phrase
 from graft.plan.undo_blocks import undo_paths
-from graft.statuses import FINAL
+from graft.statuses import DEADLINE, FINAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.runs import EventView, RunView, StepView
+
+MAX_AWAITED: Final = 3  # awaited runs to describe, and steps of each
+MAX_CHAIN: Final = 10  # runs to follow that each wait for the next
 
 
 @frozen
@@ -54,6 +61,7 @@ class RunExplanation:
             "status": view.condition,
             "reason": view.reason,
             "waiting": view.waiting,
+            "awaited_run": view.awaited_run or None,
             "app": view.app or None,
             "release": view.release or None,
             "took_ms": self.took_ms,
@@ -86,10 +94,59 @@ async def read_progress(source: RunReader, view: RunView) -> dict[str, str]:
     return {update.path: update.text for update in await source.progress(view.run_id)}
 
 
+async def read_awaited(source: RunReader, view: RunView) -> dict[str, list[Cause]]:
+    """Return why the first few runs that a run waits for have not finished, by the path of the waiting step."""
+    steps = islice((step for step in walk_steps(view.steps) if step.awaits_run), MAX_AWAITED)
+    return {step.path: await _follow_waits(source, view.run_id, step.other_run) for step in steps}
+
+
+async def _follow_waits(source: RunReader, waiter_id: str, run_id: str) -> list[Cause]:
+    """Describe the state of an awaited run, then of the run that this one waits for, and so on."""
+    chain = [waiter_id]
+    causes: list[Cause] = []
+    while run_id and len(chain) <= MAX_CHAIN:
+        if run_id in chain:
+            cycle = " -> ".join([*chain[chain.index(run_id) :], run_id])
+            return [*causes, Cause("run", f"these runs wait for each other: {cycle}")]
+        try:
+            view = await source.get(run_id, brief=True, summarize=True)
+        except UnknownRun:
+            break
+        causes += islice(_state_of_awaited(view), MAX_AWAITED)
+        chain.append(run_id)
+        run_id = view.awaited_run
+    return causes
+
+
+def _state_of_awaited(view: RunView) -> Iterator[Cause]:
+    """Yield what an awaited run is doing, or what holds it up."""
+    subject = f"run {view.run_id} {status_phrase(view.condition)}"
+    tree = RunTree(view)
+    # Pending steps, scopes, functions and deadlines only follow the other steps, unless there are none.
+    unfinished = [step for step in tree.steps.values() if step.status not in FINAL]
+    leaves = (step for step in unfinished if step.status != "pending" and not step.children)
+    steps = [step for step in leaves if not step.is_suspended and step.reason != DEADLINE] or unfinished[:1]
+    if not steps:
+        yield Cause("run", subject)
+    for step in steps:
+        if step.awaits_run and not view.paused:
+            yield Cause("run", f"{subject}: {step.path} waits for run {step.other_run}")
+            continue
+        state = f"{subject}: {step.path} {status_phrase(view.condition_of(step))}"
+        if step.status == "waiting":
+            state += f" ({step.reason})"
+        cause = next(iter(find_causes(tree, step)), None)
+        yield Cause("run", state) if cause is None else Cause("run", f"{state}; {cause.text}", until=cause.until)
+
+
 def explain_run(
-    view: RunView, events: Sequence[EventView], now: int, progress: Mapping[str, str] | None = None
+    view: RunView,
+    events: Sequence[EventView],
+    now: int,
+    progress: Mapping[str, str] | None = None,
+    awaited: Mapping[str, Sequence[Cause]] | None = None,
 ) -> RunExplanation:
-    """Explain a run from its complete history. `now` is in Unix milliseconds."""
+    """Explain a run from its complete history. `now` is in Unix milliseconds, and `awaited` is from `read_awaited`."""
     tree, notes = RunTree(view), progress or {}
     by_path: dict[str, list[EventView]] = {}
     for event in events:
@@ -104,6 +161,9 @@ def explain_run(
         )
         for step in tree.steps.values()
     ]
+    if awaited:
+        for step, causes in step_causes:
+            causes.extend(awaited.get(step.path, ()))
     since = min([view.started_at, *(event.at for event in events[:1])])  # include time spent queued
     until = view.ended_at or max([now, view.started_at, *(event.at for event in events[-1:])])
     path = critical_path(tree, since, max(since, until))
@@ -141,6 +201,7 @@ async def explain_step(source: RunReader, view: RunView, path: str) -> StepExpla
     undo, progress = await _undo(source, tree, step), await read_progress(source, view)
     step_causes = [
         *find_causes(tree, step, events, run_events=run_events, undo=undo, progress=progress.get(path, "")),
+        *(await _follow_waits(source, view.run_id, step.other_run) if step.awaits_run else ()),
         *await _changes(source, tree, step),
         *_placement(tree, step, events),
     ]

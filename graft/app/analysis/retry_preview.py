@@ -87,6 +87,7 @@ class ReopenedScope(msgspec.Struct, frozen=True):
 def parked_steps(view: RunView) -> list[StepView]:
     """Return the steps that gave up and are waiting for a manual retry."""
     waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
+    waiting = [step for step in waiting if not step.awaits_run]
     return [
         step for step in waiting if not (is_unplaceable(step) or step.is_suspended or step.reason.startswith(ANSWERS))
     ]

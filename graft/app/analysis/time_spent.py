@@ -14,6 +14,7 @@ from graft.statuses import (
     INTERRUPTED,
     LOST_MEMBER,
     NO_APP_WORKER,
+    PEER,
     SIGNAL,
     SLEEPING,
     STATUSES,
@@ -37,6 +38,7 @@ ACTIVITIES: Final = {
     "worker": "waiting for a worker of its app",
     "person": "waiting for a user",
     "signal": "waiting for a signal",
+    "run": "waiting for another run",
     "doubt": "blocked by an uncertain step",
     "paused": "the run was paused",
     "held": "the run was interrupted",
@@ -135,6 +137,8 @@ class TimeSpent:
                 return "between"
             case "waiting" if event.reason.startswith(SIGNAL):
                 return "signal"
+            case "waiting" if event.reason.startswith(PEER):
+                return "run"
             case "waiting" if event.reason.startswith(UNPLACEABLE + NO_APP_WORKER):
                 return "worker"
             case "waiting":

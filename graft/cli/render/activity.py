@@ -20,7 +20,7 @@ from graft.cli.render.terminal import out
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.quantities import render_amount
 from graft.safe_text import plain_text
-from graft.statuses import FINAL, MANUAL
+from graft.statuses import FINAL, MANUAL, PEER
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView
@@ -154,7 +154,7 @@ def waiting_text(summary: RunSummary, reasons: str) -> str:
     """Return what a run waits for. `reasons` come from the inbox, which unlike `summary.waiting` includes a pause."""
     if summary.paused == MANUAL:
         return reasons or summary.waiting or summary.reason
-    return summary.waiting or reasons
+    return summary.waiting or reasons or (summary.awaited_run and PEER + summary.awaited_run)
 
 
 def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reasons: str = "") -> list[Span]:

@@ -34,6 +34,7 @@ from graft.statuses import (
     FINAL,
     INTERRUPTED,
     MANUAL,
+    PEER,
     RESTARTED,
     SLEEPING,
     STATUSES,
@@ -81,6 +82,7 @@ class Line(msgspec.Struct, eq=False):
     is_dynamic: bool = False  # the step added nodes dynamically
     plan: Plan | None = None  # the one that defines `node`
     call: CallView | None = None  # known only from a view, not from events
+    other_run: str = ""  # likewise
     is_deadline: bool = False
     is_short: bool = False  # a deadline that is worth waiting for
 
@@ -181,6 +183,7 @@ class Board:
             line.took_ms = view.step_ms(step)
             line.total, line.due_at, line.member = step.map_total, step.due_at, step.member
             line.call, line.is_short = step.call, (step.due_at or 0) - now_ms() <= SHORT_DEADLINE_MS
+            line.other_run = step.other_run
             if step.rounds is not None:  # the view omits early iterations of a long loop
                 line.counts["succeeded"] += step.rounds - sum(
                     descendant.status in FINAL for descendant in step.children
@@ -503,6 +506,8 @@ def _details(line: Line, now: int, idle: Idle) -> Iterable[Span]:
         yield (where, "dim")
     if line.call is not None and line.call.line and line.status != "succeeded":
         yield (f"at {line.call.line}", "dim")
+    if line.other_run and not line.reason.startswith(PEER):
+        yield (PEER + line.other_run, "dim")
     if line.progress:
         yield (line.progress, "cyan")
     if line.due_at is not None:

@@ -108,7 +108,7 @@ if TYPE_CHECKING:
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
     *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
-    *("tolerated", "error_line"),
+    *("tolerated", "error_line", "starter", "awaited_run"),
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show
@@ -128,6 +128,8 @@ def run_lines(
 def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     yield headline(view, unicode=unicode)
     by = f" by {view.started_by}" if view.started_by not in ("", f"schedule:{view.schedule}") else ""
+    if view.starter:
+        by += f" from run {view.starter}"
     yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}{by}", *extra_fields(view)]), "dim")]
     if (view.status in ("queued", "cancelled") and view.reason) or view.reason.endswith(NOT_UNDONE):
         yield [(f"  {display_reason(view.reason)}", "yellow")]

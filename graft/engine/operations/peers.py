@@ -30,7 +30,7 @@ from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, decode
 from graft.plan.actions import PeerAction
 from graft.plan.codec import hash_of_encoded
-from graft.plan.peers import CONFLICT, PeerFailure
+from graft.plan.peers import CONFLICT, DESCENDANTS_VARIABLE, PeerFailure
 from graft.statuses import FINAL, PEER
 
 OBSOLETE: Final = "the step no longer awaits this command"
@@ -155,7 +155,8 @@ def _start(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handle
     origin = starter.origin or starter.no
     if len(s.descendants.get(origin, ())) >= start.max_descendants:
         title = f"the run was not started: {start.max_descendants} unfinished runs descend from one outside start"
-        _conflict(s, step, title, "await some of them first, or raise the limit on started runs")
+        hint = f"await some of them first, or raise the setting `engine.max_descendants` ({DESCENDANTS_VARIABLE})"
+        _conflict(s, step, title, hint)
         return None
 
     action = _action_of(s, step)

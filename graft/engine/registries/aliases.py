@@ -15,6 +15,7 @@ from graft.engine.state import State
 from graft.namespaces import unqualified
 
 TAKEN: Final = "an unfinished run has the alias"
+HELD: Final = "and only one unfinished run can have an alias"  # ends the rejection of a retry
 DELIVERED: Final = "a run with the alias has accepted the message"
 
 
@@ -36,7 +37,8 @@ def check_reopen(s: State, run: Run) -> str | None:
     """Return a rejection reason if a finished run's alias belongs to an unfinished one."""
     if run.alias not in s.aliases:
         return None
-    return f"run {s.runs[s.aliases[run.alias]].id} has its alias `{unqualified(run.alias)}` now, and has not finished"
+    holder = unqualified(s.runs[s.aliases[run.alias]].id)
+    return f"its alias `{unqualified(run.alias)}` now belongs to run {holder}, {HELD}"
 
 
 def take(s: State, run: Run) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
@@ -24,7 +25,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.engine.registries.deployments import app_of
 from graft.engine.registries.triggers import names_of
-from graft.errors import StorageError
+from graft.errors import StorageError, UsageError
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
 from graft.observability.audit import (
@@ -38,6 +39,7 @@ from graft.observability.audit import (
 )
 from graft.plan.actions import SLOTS as KIND_SLOTS
 from graft.plan.apps import split_app_base
+from graft.plan.peers import DESCENDANTS_VARIABLE, MAX_DESCENDANTS
 from graft.platform.system import SystemClock, SystemEntropy
 from graft.raft.driver import Founding, RaftDriver, sole_member
 from graft.raft.driver.driver import STANDALONE_CONFIG
@@ -165,6 +167,16 @@ async def open_embedded(
             yield engine
 
 
+def _max_descendants() -> int:
+    """Return `engine.max_descendants` from its variable, since this engine reads no settings. Raises UsageError."""
+    text = os.environ.get(DESCENDANTS_VARIABLE)
+    if not text:
+        return MAX_DESCENDANTS
+    if not (text.isdecimal() and len(text) < 19 and int(text) > 0):
+        raise UsageError(f"{DESCENDANTS_VARIABLE} must be a positive integer, got {text[:80]!r}")
+    return int(text)
+
+
 @contextmanager
 def _step_directory(data: Path, ephemeral: bool) -> Iterator[Path | None]:
     """Yield the directory for step logs and files, or None if a temporary one cannot be created."""
@@ -203,6 +215,7 @@ async def _open_engine(
             Founding(member), store, SystemClock(), SystemEntropy(), config=RAFT_CONFIG, log_directory=logs, blobs=blobs
         )
         host = Host(environment, Capacity(SLOTS, resources=machine_capacity()), max_result_bytes=max_result_bytes)
+        host.orchestrator.peer_calls.max_descendants = _max_descendants()
         host.observers.append(_Observer(notify, log_audit_record if ephemeral else file_audit_sink(data / AUDIT_FILE)))
         host.values.cipher = (
             SecretCipher.ephemeral() if ephemeral else SecretCipher(file=data / KEY_FILE, create_key=True)

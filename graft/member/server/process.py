@@ -358,6 +358,7 @@ def _make_member(parts: _Components, worker: HostedWorker) -> ClusterMember:
         max_result_bytes=settings.engine.max_result_size,
     )
     member.host.max_waiting_bytes = settings.engine.result_buffer
+    member.host.orchestrator.peer_calls.max_descendants = settings.engine.max_descendants
     member.host.namespace_variables = {
         name: own.environment for name, own in namespace_settings(settings.namespaces).items()
     }

@@ -63,6 +63,7 @@ from graft.service.queries.run_views import (
     MAX_HOOKS,
     blocking_reason,
     event_views,
+    first_awaited_run,
     index_before,
     map_view,
     no_queue_reason,
@@ -184,7 +185,8 @@ class RunReader:
         if run.status == "queued" and not run.paused and self._waits is not None:
             return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
-        return summary(run, blocking_reason(self._view, run, self._steps_of(run), self._paths, wall))
+        waiting = blocking_reason(self._view, run, self._steps_of(run), self._paths, wall)
+        return summary(run, waiting, first_awaited_run(self._steps_of(run), wall))
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)

@@ -146,7 +146,7 @@ def index_before(cursor: int) -> int:
     return max(0, (cursor >> SEQUENCE_BITS) - 1)
 
 
-def summary(run: Run, waiting: str | None = None) -> RunSummary:
+def summary(run: Run, waiting: str | None = None, awaited_run: str = "") -> RunSummary:
     app, release = split_app_base(run.base) or ("", "")
     return RunSummary(
         run_id=run.id,
@@ -169,7 +169,21 @@ def summary(run: Run, waiting: str | None = None) -> RunSummary:
         release=release,
         alias=run.alias,
         starter=run.starter,
+        awaited_run=awaited_run,
     )
+
+
+def first_awaited_run(steps: Iterable[Step], wall: int = 0) -> str:
+    """Return the id of the first run that a run's steps wait for, or "" if there is none or any step has work to do."""
+    awaited = []
+    for step in steps:
+        if step.awaits_peer and step.peer is not None:
+            awaited.append((step.scope, step.ordinal, step.peer.id))
+        elif step.status in FINAL or step.status == "pending" or step.child != NONE:
+            continue
+        elif not (step.needs_user or step.is_passive(wall)):
+            return ""
+    return min(awaited)[2] if awaited else ""
 
 
 def _automatic_starter(run: Run) -> str:
@@ -214,7 +228,8 @@ def run_view(
     else:
         reader.read_around(*around)
     waiting = blocking_reason(view, run, reader.live, paths, wall)
-    return reader.run_view(summary(run, waiting))
+    awaited_run = "" if run.status in FINAL else first_awaited_run(view.live_steps(run.no), wall)
+    return reader.run_view(summary(run, waiting, awaited_run))
 
 
 class TreeBuilder:

@@ -23,6 +23,7 @@ from graft.web.routing import Route
 ACT: Final = "Workflows/Act"
 MAX_BULK_RUNS: Final = 200
 BULK_CONCURRENCY: Final = 16
+BLOCKING_CODES: Final = (ErrorCode.KEY_HELD, ErrorCode.ALIAS_HELD)
 CLOSED_SECONDS: Final = 30.0  # for a run that has closed a signal to finish
 
 StepPath = Annotated[str, Meta(min_length=1, description="The path of a step, such as `deploy/upload[2]`.")]
@@ -112,7 +113,7 @@ class BulkFailure:
     """A run for which a bulk operation failed.
 
     Attributes:
-        is_blocked: True if its schedule, backfill or flow allows no further run at the moment. Repeat the retry later.
+        is_blocked: True if its schedule, backfill, flow or alias allows no further run now. Repeat the retry later.
     """
 
     run_id: str
@@ -211,7 +212,7 @@ async def for_each_run(
             try:
                 await operation(await run_id_of(service, run_id))
             except GraftError as error:
-                is_blocked = isinstance(error, RunConflict) and error.code == ErrorCode.KEY_HELD
+                is_blocked = isinstance(error, RunConflict) and error.code in BLOCKING_CODES
                 failures[run_id] = BulkFailure(run_id, to_problem(error), is_blocked)
 
     async with trio.open_nursery() as nursery:

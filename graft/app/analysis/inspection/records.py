@@ -43,6 +43,9 @@ class RunDetail:
         last_event: The `seq` of the latest event.
         cost: The cost of its finished attempts.
         app: The app whose workers run it, or "". `release` is the release that it belongs to now.
+        alias: The alias that it was started with, or "".
+        starter: The run whose flow started it, or "". That may have been removed.
+        awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
     """
@@ -77,6 +80,9 @@ class RunDetail:
     cost: float
     app: str
     release: str
+    alias: str
+    starter: str
+    awaited_run: str
     version: int | None = None
     current_version: int | None = None
 
@@ -99,6 +105,7 @@ class StepNode:
         counts: The number of items or iterations by status, in which `failed` includes `timed_out`.
         due_at: When its timer fires.
         line: For a call of an async flow or a nursery, the source location as `file:number`.
+        other_run: The run that the step has started, messaged or waited for, or "".
     """
 
     path: str
@@ -120,6 +127,7 @@ class StepNode:
     counts: dict[str, int]
     is_undone: bool
     line: str
+    other_run: str
 
 
 @frozen

@@ -59,6 +59,9 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         cost=view.cost,
         app=view.app,
         release=view.release,
+        alias=view.alias,
+        starter=view.starter,
+        awaited_run=view.awaited_run,
     )
 
 

@@ -11,7 +11,7 @@ from attrs import evolve
 from graft.api.inspection import MAX_STEPS, EventQuery, ItemQuery, OutlineQuery
 from graft.api.protocol import RunReader
 from graft.api.runs import EventView, StepView
-from graft.app.analysis.explanation import RunExplanation, explain_run, unfinished_ms
+from graft.app.analysis.explanation import RunExplanation, explain_run, read_awaited, unfinished_ms
 from graft.app.analysis.failures import failure_reason
 from graft.app.analysis.inspection.records import (
     ActivityTime,
@@ -119,7 +119,7 @@ async def read_timeline(reader: RunReader, run_id: str, now: int) -> Timeline:
 async def read_explanation(reader: RunReader, run_id: str, now: int) -> Explanation:
     tree = await _read_tree(reader, run_id)
     events = await read_events(reader, run_id, list(tree.steps), tree.outline.seq)
-    explanation = explain_run(tree.outline.view, events, now)
+    explanation = explain_run(tree.outline.view, events, now, awaited=await read_awaited(reader, tree.outline.view))
     spent = (ActivityTime(code, ACTIVITIES[code], took) for code, took in explanation.total().items() if took)
     listed, notable = list(explanation.causes), await _notable_items(reader, tree)
     listed += ((item, ()) for items in notable.values() for item in items if item.status in BAD)

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api.protocol import RunReader
-from graft.app.analysis.explanation import RunExplanation, StepExplanation, explain_run, explain_step, read_progress
+from graft.app.analysis.explanation import (
+    RunExplanation,
+    StepExplanation,
+    explain_run,
+    explain_step,
+    read_awaited,
+    read_progress,
+)
 from graft.app.data_directory import find_step
 from graft.app.location import Location
 from graft.app.runs import find_target
@@ -64,7 +71,8 @@ async def _explanation(source: RunReader, run: str, step: str | None) -> RunExpl
     view, named = await find_target(source, run, step)
     if named is None:
         events = list(await source.events(view.run_id))
-        return explain_run(view, events, now_ms(), await read_progress(source, view))
+        progress = await read_progress(source, view)
+        return explain_run(view, events, now_ms(), progress, await read_awaited(source, view))
     return await explain_step(source, view, find_step(view, named))
 
 

@@ -10,7 +10,7 @@ import click
 from graft.api import exit_codes
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
-from graft.app.runs import check_removable, remove_runs, resolve_run_id, runs_to_prune
+from graft.app.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import runs_argument
@@ -63,7 +63,8 @@ def prune(
 ) -> int:
     """Remove finished runs with their results, history and logs. This cannot be undone.
 
-    Pass --older-than, --keep or both. Active runs are neither removed nor counted.
+    Pass --older-than, --keep or both. Active runs are neither removed nor counted. A run is kept while
+    another has yet to read its outcome.
     """
     from graft.cli.session import run_with_service
 
@@ -78,7 +79,7 @@ def prune(
         if dry_run:
             removed[:] = [run.run_id for run in old]
         else:
-            removed.extend(await remove_runs(engine, [run.run_id for run in old]))
+            removed.extend(await prune_runs(engine, [run.run_id for run in old], note))
         if dry_run and not as_json:
             for run in old:
                 out(f"{run.run_id}  {run.name}  {run.status}")

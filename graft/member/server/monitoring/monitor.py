@@ -42,6 +42,7 @@ class RunLog(MemberObserver):
 
     def __init__(self, host: Host, cluster: str) -> None:
         self._host, self._cluster = host, cluster
+        self._next_run = host.engine.state.meta.next_run  # the number of the first run that has had no events
 
     def run_started(self, run_id: str) -> None:
         if log.isEnabledFor(logging.INFO) and (run := self._host.view.run_by_id(run_id)) is not None:
@@ -49,6 +50,8 @@ class RunLog(MemberObserver):
 
     def run_changed(self, batch: Happened) -> None:
         state = self._host.engine.state
+        if batch.run >= self._next_run:
+            self._log_start_by_flow(batch.run)
         for event in batch.events:
             if not (event.kind == "waiting" and event.reason.startswith(GAVE_UP) and self._host.driver.leads):
                 continue
@@ -61,6 +64,15 @@ class RunLog(MemberObserver):
                     "run %s was parked%s: %s", batch.run_id, by, step.error.title, extra=fields | {"request_id": ""}
                 )
                 return
+
+    def _log_start_by_flow(self, number: int) -> None:
+        """Log a new run if a flow has started it. No request reports such a start, so the leader does."""
+        self._next_run = number + 1
+        if log.isEnabledFor(logging.INFO) and self._host.leads and (run := self._host.view.run(number)) and run.starter:
+            log.info("run %s started by run %s", run.id, run.starter, extra=self._fields(run) | {"request_id": ""})
+
+    def state_replaced(self) -> None:
+        self._next_run = self._host.engine.state.meta.next_run
 
     def run_finished(self, number: int) -> None:
         if not (log.isEnabledFor(logging.WARNING) and self._host.driver.leads):

@@ -51,6 +51,18 @@ function Version({ run: { name, version, current_version: current } }: { run: Ru
   );
 }
 
+function RelatedRun({ label, runId }: { label: string; runId: string | null }) {
+  if (!runId) return null;
+  return (
+    <span>
+      {label}{" "}
+      <Link className="link" to={runUrl(runId)}>
+        {runId}
+      </Link>
+    </span>
+  );
+}
+
 function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
   const isActive = run.status === "running" || run.status === "cancelling";
   return (
@@ -77,14 +89,10 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
         </span>
       )}
       {run.generation > 1 && <span>Generation {run.generation}</span>}
-      {run.parent && (
-        <span>
-          Hook of{" "}
-          <Link className="link" to={runUrl(run.parent)}>
-            {run.parent}
-          </Link>
-        </span>
-      )}
+      {run.alias && <span>Alias @{run.alias}</span>}
+      <RelatedRun label="Hook of" runId={run.parent} />
+      <RelatedRun label="Started from" runId={run.starter} />
+      <RelatedRun label="Waiting for" runId={run.awaited_run} />
       <span className={run.tolerated ? undefined : "wide-only"}>{describeCounts(run.counts)}</span>
     </div>
   );

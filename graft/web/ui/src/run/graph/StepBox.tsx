@@ -11,7 +11,7 @@ import { hasItems, type Step } from "../resources";
 
 export type StepBoxNode = Node<{ step: Step; isOpen: boolean; onToggle?: () => void }>;
 
-const KIND_NAMES: Record<string, string> = { nodes: "group", flow: "sub-flow", run: "shell" };
+const KIND_NAMES: Record<string, string> = { nodes: "group", flow: "sub-flow", run: "shell", peer: "other run" };
 /** The reason of an async flow's suspended function starts with this, and continues with its source lines. */
 const AWAITING = "awaiting ";
 

@@ -1,7 +1,9 @@
 import { Download } from "lucide-react";
+import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
 import { Facts, Message, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
+import { runUrl } from "../../lib/urls";
 import { Artifacts } from "../Artifacts";
 import { ErrorTree, Traceback } from "../Errors";
 import { useRunLocation } from "../location";
@@ -63,6 +65,11 @@ export function StepOverview({ detail }: Props) {
         items={{
           Action: <code>{detail.summary || step.kind}</code>,
           "Called at": step.line && <code>{step.line}</code>,
+          Run: step.other_run && (
+            <Link className="link" to={runUrl(step.other_run)}>
+              {step.other_run}
+            </Link>
+          ),
           Item: step.label,
           Items: describeCounts(step.counts),
           Reason: !causes.length && !error && step.reason,
