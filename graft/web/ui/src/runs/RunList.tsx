@@ -16,7 +16,10 @@ import "./runs.css";
 type Run = Schemas["ListedRun"];
 
 export const runDetails = (run: Schemas["RunRow"]) =>
-  run.waiting || run.paused || (run.awaited_run && `run: ${run.awaited_run}`) || run.reason.replace(/^a step failed: /, "");
+  run.waiting ||
+  run.paused ||
+  (run.awaited_run && `run: ${run.awaited_run}`) ||
+  run.reason.replace(/^a step failed: /, "");
 
 function Params({ params }: Pick<Run, "params">) {
   const entries = Object.entries(params);
