@@ -2,7 +2,8 @@
 
 One process owns a data directory at a time, and others call it through its socket. If the owner exits, a waiting caller
 takes over and repeats its requests, which must therefore be idempotent. Before it exits, an owner waits for the runs
-that other processes submitted, for a limited time for hooks, and for the steps that the workers of apps are running.
+that other processes submitted, for a limited time for hooks, and for the steps that the workers of apps are running. It
+does not wait for the runs that its own flows have started (`graft.app.cooperation.departure`).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -26,9 +27,11 @@ import trio
 from attrs import evolve
 
 from graft.api import exit_codes
-from graft.api.operations import Operation, operation_name
+from graft.api.operations import Operation, Resume, operation_name
 from graft.api.protocol import Service
 from graft.api.starts import Start, new_run_id
+from graft.app.cooperation.departure import Departure
+from graft.app.cooperation.resumer import PeerResumer
 from graft.app.data_directory import has_owner
 from graft.app.environment_checks import EnvironmentChecks
 from graft.app.interrupts import Interrupts
@@ -38,11 +41,14 @@ from graft.ids import HOOK_MARK
 from graft.member.embedded.engine import open_embedded
 from graft.member.embedded.socket import SOCKET_NAME, has_socket, open_socket, short_path
 from graft.member.embedded.socket_calls import SocketCalls
+from graft.namespaces import namespace_of, unqualified
 from graft.plan.apps import split_app_base
+from graft.plan.calls import is_async
 from graft.platform.processes import signal_name
 from graft.platform.system import tune_memory, user_name
 from graft.security.keys import awaits_encryption
 from graft.service.local import LocalService
+from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, held_by, read_lock_owner
 from graft.storage.failures import translate
 from graft.worker.hosts.caller import CallerEnvironment
@@ -52,6 +58,7 @@ if TYPE_CHECKING:
     from graft.api.membership import FailoverProgress
     from graft.api.runs import RunView
     from graft.client import Client
+    from graft.engine.records import Run
     from graft.member.embedded.engine import Embedded
 
 OWNER_NOTICE_SECONDS: Final = 3.0  # before reporting that the owner is unreachable
@@ -65,6 +72,7 @@ LINGER_SECONDS: Final = 0.2  # lets other processes fetch the results of their r
 WATCH_BATCH_SECONDS: Final = 0.05
 HOOK_CONTINUES: Final = "`graft resume` waits for it, and it continues alongside any later run in the same environment"
 START_SECONDS: Final = 30.0  # for an owner to start up or shut down
+MAX_PEER_CHECKS: Final = 8  # environments whose warnings are remembered, so that each is given once
 DAEMON_ATTEMPTS: Final = 3  # a daemon may be killed, or run out of memory briefly
 LOG: Final = "holder.log"  # the daemon's stderr, in the data directory
 BASIC_ENVIRONMENT: Final = (
@@ -87,6 +95,43 @@ class OwnerService(LocalService):
         assert engine.environments is not None, "the engine was opened with the caller's environment"
         self._host, self._environments, self._caller = engine.host, engine.environments, caller
         self._checks = EnvironmentChecks(self, location, caller, notify)
+        self._location = location
+        self._notify = notify
+        self._peer_checks = lru_cache(MAX_PEER_CHECKS)(self._checks_for)
+        self.departure = Departure(engine)
+        self.resumer = PeerResumer(engine.host, engine.environments, self._resume_peer, notify)
+
+    def _checks_for(self, namespace: str, caller: CallerEnvironment) -> EnvironmentChecks:
+        if namespace == self.namespace and caller.pid == self._caller.pid:
+            return self._checks
+        location = Location(self._location.data, namespace=namespace)
+        return EnvironmentChecks(self.for_caller(self._user, self._roles, namespace), location, caller, self._notify)
+
+    async def _resume_peer(self, run: Run, caller: CallerEnvironment) -> None:
+        """Resume a run as a command with the environment `caller` would."""
+        async with (
+            self._peer_checks(namespace_of(run.id), caller).around(Resume(unqualified(run.id))) as environment,
+            self._environments.request("resume", run.id, environment),
+        ):
+            # Another caller may have resumed it meanwhile, and a user's pause must stay.
+            if run.paused == INTERRUPTED:
+                await self._runs.resume(run.id)
+        if caller.pid == self._caller.pid:
+            self.departure.add(run, is_addressed=False)
+
+    def _add_to_departure(self, run_id: str) -> None:
+        if (run := self._host.view.run_by_id(self._stored(run_id))) is not None:
+            self.departure.add(run, is_addressed=True)
+
+    async def leave_started_runs(self, notify: Notify) -> None:
+        """Interrupt the runs that this process does not stay for, as gently as possible."""
+        await self.resumer.flush()
+        for run in self.departure.runs():
+            # Cancelling an `arun` cancels its run, which needs an environment for its cleanup.
+            if run.status == "cancelling" and run.paused == INTERRUPTED:
+                with suppress(GraftError):
+                    await self._resume_peer(run, self._caller)
+        await self.departure.settle(notify)
 
     def has_app_steps(self) -> bool:
         """Return whether the worker of an app is running a step for this process."""
@@ -97,7 +142,10 @@ class OwnerService(LocalService):
             return await super().start_run(start, plan_hash)
         run_id = start.run_id or new_run_id(start.plan.name, self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
-            return await super().start_run(evolve(start, run_id=run_id), plan_hash)
+            run_id = await super().start_run(evolve(start, run_id=run_id), plan_hash)
+        if any(map(is_async, start.plan.blocks)):
+            self._add_to_departure(run_id)
+        return run_id
 
     async def submit(self, operation: Operation) -> None:
         async with (
@@ -105,20 +153,38 @@ class OwnerService(LocalService):
             self._environments.request(operation_name(operation), self._stored(operation.run_id), caller),
         ):
             await super().submit(operation)
+        self._add_to_departure(operation.run_id)
 
     async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
         self._environments.bind_backfill_nowait(self._stored(name), times, self._caller)
-        return await super().backfill_schedule(name, times, parallel)
+        run_ids = await super().backfill_schedule(name, times, parallel)
+        for run_id in run_ids:
+            self._add_to_departure(run_id)
+        return run_ids
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         run_id = run_id or new_run_id(name.partition(":")[0], self._now(), secrets.randbits(20))
         async with self._environments.request("start", self._stored(run_id), self._caller):
-            return await super().trigger_schedule(name, run_id)
+            run_id = await super().trigger_schedule(name, run_id)
+        self._add_to_departure(run_id)
+        return run_id
 
     async def resume_firings(self) -> FailoverProgress:
         from graft.service.failover import resume_firings
 
         return await resume_firings(self._host)
+
+
+@asynccontextmanager
+async def open_owner_service(
+    engine: Embedded, location: Location, caller: CallerEnvironment, notify: Notify
+) -> AsyncIterator[OwnerService]:
+    """Open the owner's service. Until the block exits, it resumes the interrupted runs that live flows need."""
+    service = OwnerService(engine, location, caller, notify)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(service.resumer.run)  # noqa: ASYNC113 - it is already observing
+        yield service
+        nursery.cancel_scope.cancel()
 
 
 def run_in_loop(main: Callable[[], Awaitable[int]], interrupts: Interrupts) -> int:
@@ -155,6 +221,7 @@ async def with_service(
             )
             code = await body(service)
             if code != exit_codes.INTERRUPTED:
+                await _leave_ephemeral_runs(engine, interrupts, notify)
                 await _wait_for_hooks(engine, interrupts, notify, "it is lost because the run is ephemeral")
                 await _report_recent_hooks(service, 0, notify)
             return code
@@ -164,15 +231,19 @@ async def with_service(
     while True:
         held: StoreHeld
         try:
-            async with open_as_owner(data, caller, notify) as (engine, calls):
+            async with (
+                open_as_owner(data, caller, notify) as (engine, calls),
+                open_owner_service(engine, location, caller, notify) as service,
+            ):
                 # A default, because a run's first step may block the event loop before `body` sets its own.
                 interrupts.exit_text = f"stopped; run `graft resume{location.flags}` to continue\n"
                 opened_at = engine.host.engine.state.meta.clock
-                service = OwnerService(engine, location, caller, notify)
                 code = await body(service)
                 if code != exit_codes.INTERRUPTED:
-                    await _wait_until_idle(engine, calls, interrupts, notify)
+                    await _wait_until_idle(engine, calls, service, interrupts, notify)
                     await _report_recent_hooks(service, opened_at, notify)
+                for text in service.departure.describe(location.flags):
+                    notify(text)
                 if interrupts.count < 2:  # A second Ctrl-C exits at once.
                     await hand_over_workers(engine, interrupts, notify)
                 return code
@@ -235,24 +306,51 @@ async def _connect_to_owner(
             yield client
 
 
-async def _wait_until_idle(engine: Embedded, calls: SocketCalls, interrupts: Interrupts, notify: Notify) -> None:
+async def _leave_ephemeral_runs(engine: Embedded, interrupts: Interrupts, notify: Notify) -> None:
+    departure = Departure(engine)
+    for run in engine.host.engine.state.live_runs():
+        if run.origin:
+            departure.add(run, is_addressed=False)
+    with trio.CancelScope() as scope:
+        _cancel_on_interrupt(scope, interrupts)
+        await departure.settle(notify)
+    for text in departure.describe(None):
+        notify(f"warning: {text}")
+
+
+def _other_runs(engine: Embedded, departure: Departure) -> list[str]:
+    """Return the active runs that the owner stays for."""
+    left = {run.id for run in departure.runs()}
+    return [run_id for run_id in engine.active_runs() if run_id not in left]
+
+
+async def _wait_until_idle(
+    engine: Embedded, calls: SocketCalls, service: OwnerService, interrupts: Interrupts, notify: Notify
+) -> None:
     """Wait for the runs of other commands and for hooks, until there are none or Ctrl-C is pressed."""
     before = interrupts.count
     while True:
-        await _wait_for_other_runs(engine, calls, interrupts, notify)
+        await _wait_for_other_runs(engine, calls, service.departure, interrupts, notify)
+        with trio.CancelScope() as scope:
+            _cancel_on_interrupt(scope, interrupts)
+            await service.leave_started_runs(notify)
         await _wait_for_hooks(engine, interrupts, notify, HOOK_CONTINUES)
-        if interrupts.count > before or not (calls.total and engine.active_runs()):  # more runs may have arrived
+        if interrupts.count > before or not calls.total:
+            return
+        if not _other_runs(engine, service.departure):  # more runs may have arrived
             return
 
 
-async def _wait_for_other_runs(engine: Embedded, calls: SocketCalls, interrupts: Interrupts, notify: Notify) -> None:
+async def _wait_for_other_runs(
+    engine: Embedded, calls: SocketCalls, departure: Departure, interrupts: Interrupts, notify: Notify
+) -> None:
     """Wait for the runs of other commands. Ctrl-C leaves them interrupted."""
     if not calls.total:
         return
     with trio.CancelScope() as scope:
         _cancel_on_interrupt(scope, interrupts)
         has_notified = False
-        while busy := engine.active_runs():
+        while busy := _other_runs(engine, departure):
             if not has_notified:
                 has_notified = True
                 names = ", ".join(busy[:3]) + (", …" if len(busy) > 3 else "")

@@ -16,11 +16,13 @@ from typing import Final
 import trio
 
 from graft.api import exit_codes
-from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner, run_in_loop
+from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner, open_owner_service, run_in_loop
 from graft.app.installation import has_installation_changed
 from graft.app.interrupts import Interrupts
+from graft.app.location import Location
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.socket import SOCKET_NAME
+from graft.namespaces import DEFAULT_NAMESPACE
 from graft.storage import LOCK, read_lock_owner
 from graft.worker.hosts.caller import CallerEnvironment
 
@@ -36,7 +38,11 @@ def _log(text: str) -> None:
 async def _serve(data: Path, lock: int, interrupts: Interrupts, *, for_schedules: bool) -> int:
     """Own `data` until there have been no runs, callers, workers or active schedules for `IDLE_SECONDS`."""
     environment = CallerEnvironment.capture()
-    async with open_as_owner(data, environment, _log) as (engine, calls):
+    location = Location(os.fspath(data), namespace=DEFAULT_NAMESPACE)
+    async with (
+        open_as_owner(data, environment, _log) as (engine, calls),
+        open_owner_service(engine, location, environment, _log),
+    ):
         if for_schedules and engine.environments is not None:
             engine.environments.server_environment = environment
         if not (data / SOCKET_NAME).is_socket():  # some file systems do not support sockets

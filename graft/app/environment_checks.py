@@ -47,7 +47,7 @@ class EnvironmentChecks:
         self._service, self._location, self._caller = service, location, caller
         self._fingerprints = FingerprintFiles(Path(location.data))
         self._has_reported = False
-        self._warned: set[str] = set()
+        self._warned: set[bytes | str] = set()  # salts, which a run shares with those that it started, or else ids
 
     @asynccontextmanager
     async def around(self, operation: Operation) -> AsyncIterator[CallerEnvironment]:
@@ -70,8 +70,8 @@ class EnvironmentChecks:
         after = self._fingerprint(run_id)
         if before is not None and after is None:
             self.report_if_ignored(run_id)
-        elif before is not None and after != before and run_id not in self._warned:
-            self._warned.add(run_id)
+        elif before is not None and after != before and (before.salt or run_id) not in self._warned:
+            self._warned.add(before.salt or run_id)
             if before.directory and after is not None and after.directory != before.directory:
                 old, new = os.fsdecode(before.directory), os.fsdecode(after.directory)
                 self._notify(f"warning: run {run_id} continues in {new}, because its working directory {old} is gone")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
 from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service, run_id_of
+from graft.app.cooperation.related_runs import RelatedRuns
 from graft.app.data_directory import LAST, match_run_id
 from graft.errors import ErrorCode, NoQuorum, RunConflict, UnknownRun, UsageError
 from graft.formatting import join_names
@@ -170,18 +171,25 @@ async def check_pausable(engine: Service, run_id: str, flags: str) -> None:
 
 
 async def choose_run_to_resume(source: RunReader, name: str | None, notify: Callable[[str], None]) -> str:
-    """Return the id of the run to resume. Raises UsageError if there is none, and RunConflict if it has finished."""
+    """Return the id of the run to resume. Raises UsageError if there is none, and RunConflict if it has finished.
+
+    A finished run is returned if any of the runs that descend from it are unfinished.
+    """
     if name is not None:
         run_id = await resolve_run_id(source, name)
-        status = (await source.summary(run_id)).status
-        if status in FINAL:
+        named = await source.summary(run_id)
+        status = named.status
+        if status in FINAL and not await RelatedRuns(source).descendants([run_id], named.started_at):
             hint = f"rerun its unsuccessful steps with `graft retry {run_id}`" if status != "succeeded" else None
             raise RunConflict(f"run {run_id} has already finished: {status}", hint=hint)
         return run_id
     # Paused runs must be named, and those of apps are never interrupted.
     live = [run for run in await source.live() if run.paused != MANUAL and not run.app]
     live.sort(key=lambda run: HOOK_MARK in run.run_id)  # prefer a run to its newer hooks
-    unfinished = [run.run_id for run in live if run.paused] or [run.run_id for run in live]
+    candidates = [run for run in live if run.paused] or live
+    # Resuming a run resumes those that it started.
+    started = {run.run_id for run in await RelatedRuns(source).descendants([run.run_id for run in candidates])}
+    unfinished = [run.run_id for run in candidates if run.run_id not in started]
     if not unfinished and (paused := [run for run in await source.live() if run.paused]):
         raise UsageError(f"run {paused[0].run_id} was {paused[0].reason}", hint="pass its id to resume it anyway")
     if not unfinished and (apps := [run.app for run in await source.live()]):

@@ -16,6 +16,7 @@ from graft.api.json_records import event_record, exit_code, log_record, walk_ste
 from graft.api.operations import Cancel
 from graft.app.interrupts import Interrupts
 from graft.cli.options.verbosity import ALL, Verbosity
+from graft.cli.other_runs import OtherRuns
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line
 from graft.cli.render.nonblocking import NonblockingTerminal
@@ -232,12 +233,13 @@ async def follow(
     show_finished: bool = False,
     verbosity: Verbosity = DEFAULT,
     printed_since: int | None = None,
+    others: OtherRuns | None = None,
 ) -> tuple[RunView, int]:
     """Display a run until it finishes, blocks or is interrupted. Return its last state and the exit code.
 
     Events after `after` are applied to `board`, and step output is shown from `printed_since` (Unix milliseconds). With
     `wait`, timers do not count as blocking; steps that need a user always do. With `show_finished`, events are shown
-    even if the run has already finished.
+    even if the run has already finished. The run is not blocked while any of the `others` may let it continue.
     """
     event_count = sum(event.seq <= after for event in await engine.events(run.run_id)) if as_json and after else 0
     origin_ms = now_ms() if after else run.started_at
@@ -246,6 +248,7 @@ async def follow(
     )
     in_groups = verbosity.logs == ALL and verbosity.in_groups and not as_json  # groups need every step's final event
     follower = _Follower(engine, run.run_id, board, screen, wait, brief=not (as_json or verbosity.verbose or in_groups))
+    follower.others = others or follower.others
     if verbosity.logs == ALL:
         follower.stream_output(printed_since, in_groups=in_groups)
     with shown:
@@ -290,6 +293,8 @@ class _Follower:
         self._done = trio.CancelScope()
         self._changed = False
         self._output: StepOutput | None = None
+        self.others = OtherRuns(engine, wait=wait)
+        self._notice = ""  # about the other runs
 
     def stream_output(self, since: int | None, *, in_groups: bool) -> None:
         async def lines(lines: list[LogLine]) -> None:
@@ -347,6 +352,7 @@ class _Follower:
 
     async def _handle_event(self, event: EventView) -> None:
         self._changed = True
+        self._report_others("")
         line = self._board.apply(event)
         await self._name_items(line)
         self._show(lambda screen: screen.event(event, line))
@@ -389,7 +395,14 @@ class _Follower:
             elif trio.current_time() - idle_since >= (RECHECK_SECONDS if is_active else IDLE_SECONDS):
                 if await self._is_blocked():
                     self._done.cancel()
+                elif is_active:
+                    self._report_others(self.others.notice)
                 idle_since, is_active = trio.current_time(), True
+
+    def _report_others(self, text: str) -> None:
+        if text != self._notice and not self._cancel_requested.is_set():
+            self._notice = text
+            self._show(partial(_notify, [(text, "yellow")] if text else []))
 
     def _report_paused(self) -> None:
         """Show or clear the notice for a paused run."""
@@ -455,14 +468,4 @@ class _Follower:
     async def _is_blocked(self) -> bool:
         """Confirm against the current state that the run is blocked, since events may lag."""
         view = await self._engine.get(self._run_id, brief=True)
-        if view.status in FINAL or (self._wait and _has_overdue_wait(view)):
-            return False
-        return Board.of(view).is_idle(timers_count=self._wait)
-
-
-def _has_overdue_wait(view: RunView) -> bool:
-    """Return whether a wait has timed out, although the engine has yet to record it."""
-    now = now_ms()
-    return not view.paused and any(
-        step.status == "waiting" and step.due_at is not None and step.due_at <= now for step in walk_steps(view.steps)
-    )
+        return await self.others.is_blocked(view, lambda text: self._show(partial(_notify, [(text, "yellow")])))

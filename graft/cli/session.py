@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
-from graft.api.json_records import result_record
-from graft.api.operations import Resume
+from graft.api.json_records import exit_code, result_record, walk_steps
 from graft.api.protocol import Service
 from graft.app.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
+from graft.app.cooperation.related_runs import RelatedRuns, describe_unfinished, resume_interrupted, resume_related
 from graft.app.data_directory import require_data_directory
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
@@ -19,16 +19,19 @@ from graft.app.runs import generation_started_at, last_event, last_resumed_at
 from graft.cli.approval_prompt import can_prompt, prompt_for_approvals
 from graft.cli.follow import DEFAULT, detached_text, follow
 from graft.cli.options.verbosity import Verbosity
+from graft.cli.other_runs import OtherRuns
 from graft.cli.render.board import Board
 from graft.cli.render.errors import leaves_of
-from graft.cli.render.summary import fetch_log_tails, print_summary
+from graft.cli.render.summary import fetch_log_tails, print_blockers, print_summary
 from graft.cli.render.terminal import flush, note, out_json, silence_broken_pipes
 from graft.errors import GraftError, NoQuorum, Unreachable
+from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
+from graft.statuses import APPROVAL
 from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:
-    from graft.api.runs import RunSummary
+    from graft.api.runs import RunSummary, RunView
     from graft.plan import Plan
 
 
@@ -52,8 +55,14 @@ async def resume_if_interrupted(engine: Service, run_id: str) -> bool:
     interrupted = (await engine.summary(run_id)).is_interrupted
     if interrupted:
         note(f"run {run_id} was interrupted: resuming it")
-        await engine.submit(Resume(run_id))
+        await resume_interrupted(engine, run_id)
     return interrupted
+
+
+async def resume_other_runs(engine: Service, run_id: str) -> None:
+    """Resume the interrupted runs that a run has started or waits for."""
+    if resumed := await resume_related(engine, run_id, note):
+        note(f"also resuming {counted(len(resumed), 'run')} that it started or waits for: {join_names(resumed)}")
 
 
 async def attach_to_run(
@@ -87,6 +96,7 @@ async def attach_to_run(
         if not persistent and (executors := ", ".join(external_executors(board.plan))):
             note(f"warning: if this --ephemeral run is killed, its jobs on {executors} will be left running")
         opened_at = None if since is None else await generation_started_at(engine, run_id, since)
+        others = OtherRuns(engine, wait=wait, flags=flags)
         final, code = await follow(
             engine,
             run,
@@ -98,30 +108,64 @@ async def attach_to_run(
             show_finished=new_plan is not None or since is not None,
             verbosity=verbosity,
             printed_since=None if fresh else opened_at or await last_resumed_at(engine, run_id),
+            others=others,
         )
         while code == exit_codes.WAITING and wait and not as_json and can_prompt():
             after = await last_event(engine, run_id)
-            if not await prompt_for_approvals(engine, final, after, interrupts):
+            if not await _prompt(engine, [final, *others.blockers], interrupts):
                 break
             run, board = await _initial_state(engine, run_id)
             final, code = await follow(
-                engine, run, board, after, interrupts, as_json=False, wait=True, show_finished=True, verbosity=verbosity
+                engine,
+                run,
+                board,
+                after,
+                interrupts,
+                as_json=False,
+                wait=True,
+                show_finished=True,
+                verbosity=verbosity,
+                others=others,
             )
+        blockers = others.blockers if code in (exit_codes.WAITING, exit_codes.UNCERTAIN) else []
+        own_code = code
+        if any(exit_code(blocker) == exit_codes.UNCERTAIN for blocker in blockers):
+            code = exit_codes.UNCERTAIN
         tails = {} if as_json or code == exit_codes.INTERRUPTED else await fetch_log_tails(engine, final, verbosity)
         try:
             if as_json:
                 out_json(result_record(final, code))
+                print_blockers(blockers, flags=flags, persistent=persistent)
             elif code == exit_codes.INTERRUPTED:
                 note(detached_text(engine, run_id, flags, persistent=persistent))
                 interrupts.exit_text = ""  # a forced exit must not repeat it
             else:
-                print_summary(final, code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
+                print_summary(final, own_code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
+                print_blockers(blockers, flags=flags, persistent=persistent)
+            if engine.is_remote and code != exit_codes.INTERRUPTED:  # An owner reports them when it exits.
+                await _mention_started_runs(engine, final)
             flush()
         except BrokenPipeError:  # still return the run's exit code
             silence_broken_pipes()
         if engine.is_remote and final.plan.hooks and code != exit_codes.INTERRUPTED:  # an owner waits before it exits
             await wait_for_remote_hooks(engine, run_id, opened_at or 0, interrupts, note)
         return code
+
+
+async def _mention_started_runs(engine: Service, view: RunView) -> None:
+    if not any(step.other_run for step in walk_steps(view.steps)):
+        return
+    with suppress(GraftError):  # The run's outcome is already known.
+        if started := [run.run_id for run in await RelatedRuns(engine).descendants([view.run_id], view.started_at)]:
+            note(f"{describe_unfinished(view.run_id, started)}; this command is not needed for them")
+
+
+async def _prompt(engine: Service, views: list[RunView], interrupts: Interrupts) -> bool:
+    """Prompt for the approvals of the first run that has any, and return whether one was resolved."""
+    for view in views:
+        if any(step.status == "waiting" and step.reason.startswith(APPROVAL) for step in walk_steps(view.steps)):
+            return await prompt_for_approvals(engine, view, await last_event(engine, view.run_id), interrupts)
+    return False
 
 
 @contextmanager

@@ -72,6 +72,8 @@ class FingerprintFiles:
 
     def __init__(self, data: Path) -> None:
         self._directory = data.absolute() / ENVIRONMENTS
+        # The previous owner may have left files that it had not synced.
+        self._has_unsynced = True
 
     def _path(self, run_id: str) -> Path:
         return self._directory / blake2b(root_run_id(run_id).encode(), digest_size=16).hexdigest()
@@ -90,15 +92,30 @@ class FingerprintFiles:
         except (OSError, ValueError):
             return Fingerprint(b"", {})
 
-    def write(self, run_id: str, fingerprint: Fingerprint) -> None:
-        """Store a fingerprint. Only the file's existence has to survive a power loss. Raises StorageError."""
+    def write(self, run_id: str, fingerprint: Fingerprint, *, is_inherited: bool = False) -> None:
+        """Store a fingerprint. Only the file's existence has to survive a power loss. Raises StorageError.
+
+        One that `is_inherited` can be copied from the run's starter again, so it is synced only before a removal.
+        """
+        path = self._path(run_id)
+        is_new = not path.exists()
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            self._path(run_id).write_bytes(msgspec.msgpack.encode(fingerprint))
-            sync_directory(self._directory)
+            path.write_bytes(msgspec.msgpack.encode(fingerprint))
+            self._has_unsynced |= is_new
+            if not is_inherited:
+                self._sync()
         except OSError as error:
             raise translate(error, self._directory.parent) from error
 
     def remove(self, run_id: str) -> None:
+        path = self._path(run_id)
         with suppress(OSError):
-            self._path(run_id).unlink()
+            if path.exists():
+                self._sync()
+                path.unlink()
+
+    def _sync(self) -> None:
+        if self._has_unsynced:
+            sync_directory(self._directory)
+            self._has_unsynced = False

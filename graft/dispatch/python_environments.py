@@ -1,8 +1,8 @@
 """Routing of attempts to the interpreter that has the dependencies of their flow (see `graft.usercode.environments`).
 
-An environment is selected once per generation of a run, or once per version on shared hosts, and attempts wait for
-that. Builds run in a subprocess with the user and variables of the steps, because installing a package can execute its
-code.
+An environment is selected once per generation of a run, once per version on shared hosts, or once for all the flow
+objects that descend from a local run, and attempts wait for that. Builds run in a subprocess with the user and
+variables of the steps, because installing a package can execute its code.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class PythonEnvironments(Stage):
     ) -> None:
         self._host, self._hosts, self._jobs, self._nursery = host, hosts, jobs, nursery
         self._worker, self._own, self._is_server = worker, own, worker is None
-        self._routes: dict[object, _Route] = {}  # by run number, or by the directory of shared code
+        self._routes: dict[object, _Route] = {}  # by run number, or by what several runs share
         self._selecting: dict[object, tuple[trio.Event, list[_Route]]] = {}  # equal selections in progress are shared
         self._own_code: bytes | None = None  # the pinned code of this process's Python steps, once it has run one
         self._builds = trio.CapacityLimiter(MAX_BUILDS)
@@ -132,6 +132,10 @@ class PythonEnvironments(Stage):
         version: object = (run.generation, run.plan, run.base)
         if assignment.workspace.is_read_only and caller is None and run.generation <= 1:  # a retry selects again
             scope, version = (assignment.workspace.bundle, run.base), assignment.workspace.since_ns
+        elif run.has_starter_code and not assignment.workspace.bundle and run.generation <= 1:
+            # A selection may take a subprocess, so the runs that descend from one start share it.
+            scope = (run.origin, run.base)
+            version = None
         route = self._routes.get(scope)
         is_current = route and route.version == version and route.caller is caller and route.error is None
         if route and is_current and (route.for_python is None or os.path.exists(route.for_python.interpreter)):

@@ -12,16 +12,20 @@ bound by another command                a worker host with that command's enviro
 orphaned                                nothing: the run is interrupted
 scheduled, triggered or remote          the server's environment
 of an app                               a worker of that app: it is never bound or orphaned
+started by a flow, as a flow object     what its starter had then: it gets a copy of the binding
+started by a flow, by a deployed name   the server's environment
 ======================================  ==========================================================
 """
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +35,7 @@ from msgspec.structs import replace
 
 from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, root_run_id
 from graft.dispatch.stages import Attempt, Stage, Wait
+from graft.engine import Happened
 from graft.engine.commands import PauseRun, UnpauseRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -51,6 +56,8 @@ REOPENING: Final = frozenset({"retry", "upgrade"})
 CONTINUING: Final = REOPENING | {"resume", "unpause", "choose_keys", "cancel"}
 """Operations by which a remote client moves an interrupted run to the server's environment."""
 
+log = logging.getLogger("graft.environments")
+
 
 @frozen
 class _Binding:
@@ -70,6 +77,8 @@ class RunEnvironments(Stage, MemberObserver):
         self._bindings: dict[str, _Binding] = {}
         self._schedules: dict[str, CallerEnvironment] = {}
         self._flows: dict[str, CallerEnvironment] = {}
+        self._inherited: dict[str, CallerEnvironment] = {}  # from `_schedules` or `_flows`, by the started run
+        self._next_run = host.engine.state.meta.next_run  # the first that `_inherit_new` has yet to see
         self._orphans: set[str] = set()
         self._requests: dict[str, trio.Event] = {}  # in progress, by run
         self.server_environment: CallerEnvironment | None = None  # None: that of a default `graft serve`
@@ -77,8 +86,11 @@ class RunEnvironments(Stage, MemberObserver):
 
     def _interrupt_orphans(self) -> None:
         """Find the runs whose environment was lost with the previous owner."""
-        for run in list(self._host.engine.state.live_runs()):
+        for run in sorted(self._host.engine.state.live_runs(), key=attrgetter("no")):
             root = root_run_id(run.id)
+            if run.has_starter_code and self._fingerprints.load(root) is None:
+                # The previous owner may have died before it could copy the fingerprint.
+                self._inherit(run)
             if split_app_base(run.base) or self._has_server_environment(root):
                 continue
             self._orphans.add(root)
@@ -105,7 +117,7 @@ class RunEnvironments(Stage, MemberObserver):
         if self._fingerprints.read(run_id) is not None:
             return False
         run = self._host.view.run_by_id(run_id)
-        return self.own is None or (run is not None and bool(run.schedule or run.trigger))
+        return self.own is None or (run is not None and bool(run.schedule or run.trigger or run.starter))
 
     def _adopt_if_unchanged(self, run_id: str, candidates: Iterable[CallerEnvironment]) -> None:
         """Bind an orphan to an environment that equals the one it lost, if there is one."""
@@ -119,6 +131,53 @@ class RunEnvironments(Stage, MemberObserver):
     def _interrupt(self, run: Run) -> None:
         if not (run.paused or split_app_base(run.base)):
             self._host.submitter.submit(PauseRun(run.no, INTERRUPTED, 0, **self._host.stamp()))
+
+    # Started runs
+
+    def run_changed(self, batch: Happened) -> None:
+        self._inherit_new()
+
+    def state_replaced(self) -> None:
+        self._next_run = self._host.engine.state.meta.next_run
+
+    def _inherit_new(self) -> None:
+        """Give the runs that flows have started since the last call their environments."""
+        state = self._host.engine.state
+        numbers = range(self._next_run, state.meta.next_run)
+        self._next_run = state.meta.next_run
+        for number in numbers:
+            run = state.runs.get(number) or self._host.view.run(number)
+            if run is not None and run.starter:
+                self._inherit(run)
+
+    def _inherit(self, run: Run) -> None:
+        """Copy the binding and the fingerprint of a run's starter, which may be removed long before the run ends."""
+        # An earlier run may have had this id.
+        self._forget(run.id)
+        starter = root_run_id(run.starter)
+        is_replaced = (self._host.view.run_no(starter) or 0) > run.no
+        if not run.has_starter_code or is_replaced or split_app_base(run.base):
+            return
+
+        fingerprint = self._fingerprints.load(starter)
+        if (binding := self._bindings.get(starter)) is not None:
+            self._bindings[run.id] = _Binding(binding.environment)
+            fingerprint = fingerprint or Fingerprint.of(binding.environment)
+        elif starter in self._orphans:
+            self._orphans.add(run.id)
+        elif (environment := self._deployed_environment(starter)) is not None:
+            self._inherited[run.id] = environment
+        if fingerprint is not None:
+            try:
+                self._fingerprints.write(run.id, fingerprint, is_inherited=True)
+            except StorageError as error:
+                log.warning("the environment of run %s was not recorded: %s", run.id, error.message)
+
+    def _resume_unattended(self) -> None:
+        """Resume the interrupted started runs that have the server's environment, as the scheduler does its own."""
+        for run in list(self._host.engine.state.live_runs()):
+            if run.starter and run.paused == INTERRUPTED and self._has_server_environment(run.id):
+                self._host.submitter.submit(UnpauseRun(run.no, run.paused_at, **self._host.stamp()))
 
     # Binding
 
@@ -151,7 +210,9 @@ class RunEnvironments(Stage, MemberObserver):
         else:
             if fingerprint is not None and operation != "start":
                 caller = fingerprint.with_directory(caller)
-            self._store(root, _Binding(caller), Fingerprint.of(caller))
+            # The runs that share a salt inherited it, so one warning about a changed environment covers them all.
+            salt = fingerprint.salt if fingerprint is not None and operation != "start" else b""
+            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None))
         self._orphans.discard(root)
         self._requests[root] = trio.Event()
         try:
@@ -181,7 +242,7 @@ class RunEnvironments(Stage, MemberObserver):
             return run is None and operation == "start"
         if split_app_base(run.base) or operation == "pause" or (is_remote and operation not in CONTINUING):
             return False
-        if self.runs_schedules and self._has_server_environment(root):
+        if self.keeps_server_environment(run) and (self.runs_schedules or operation not in REOPENING):
             return False
         if run.status in FINAL:
             return operation in REOPENING
@@ -190,6 +251,13 @@ class RunEnvironments(Stage, MemberObserver):
         # Retrying a parked step is how a user corrects a variable.
         is_idle = not any(step.member for step in self._host.engine.state.steps_of_run(run.no))
         return operation == "retry" and is_idle and not is_remote
+
+    def keeps_server_environment(self, run: Run) -> bool:
+        """Return whether a run stays in the server's environment when a local command resumes it.
+
+        A started run does so even without a scheduler, because it is resumed as a side effect of resuming its starter.
+        """
+        return (self.runs_schedules or bool(run.starter)) and self._has_server_environment(root_run_id(run.id))
 
     def _store(self, run_id: str, binding: _Binding | None, fingerprint: Fingerprint | None) -> None:
         if binding is None:
@@ -234,12 +302,17 @@ class RunEnvironments(Stage, MemberObserver):
         if self.is_standalone:
             self._interrupt_orphans()
         task_status.started()
+        is_unattended = False
         while True:
             await trio.sleep(SWEEP_SECONDS)
+            if not is_unattended and self.runs_schedules and self.is_standalone and self._host.attempts.is_serving:
+                is_unattended = True
+                self._resume_unattended()
             if self._bindings or self._orphans or self._hosts.has_runs:
                 self._sweep()
 
     def _sweep(self) -> None:
+        self._inherit_new()
         runs = list(self._host.engine.state.live_runs())
         live = {root_run_id(run.id) for run in runs} | self._requests.keys() | self._unassessed()
         if not self.is_standalone:  # a member has joined, and would run steps in its own environment
@@ -253,9 +326,14 @@ class RunEnvironments(Stage, MemberObserver):
         self._hosts.retain_runs(live)
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
+        self._inherit_new()
         if run_id == root_run_id(run_id) and run_id not in self._requests:
-            self._store(run_id, None, None)
-            self._orphans.discard(run_id)
+            self._forget(run_id)
+
+    def _forget(self, run_id: str) -> None:
+        self._store(run_id, None, None)
+        self._inherited.pop(run_id, None)
+        self._orphans.discard(run_id)
 
     # Attempts
 
@@ -263,6 +341,7 @@ class RunEnvironments(Stage, MemberObserver):
         assignment = attempt.assignment
         if assignment.app is not None:
             return None
+        self._inherit_new()
         root = root_run_id(assignment.run_id)
         if root in self._orphans and assignment.trial_base is not None:
             return None  # A replay check does not continue the run, so this process's environment will do.
@@ -299,9 +378,17 @@ class RunEnvironments(Stage, MemberObserver):
 
             variables = {os.fsdecode(name): os.fsdecode(value) for name, value in self.own.variables.items()}
             self.server_environment = replace(self.own, variables=host_environment(variables, (), {}, None))
+        return self._deployed_environment(run_id) or self.server_environment
+
+    def _deployed_environment(self, run_id: str) -> CallerEnvironment | None:
+        """Return the environment that `--detach` gave to a run's schedule or deployment, or to its starter's."""
         run = self._host.view.run_by_id(run_id)
-        bound = None if run is None else self._schedules.get(run.schedule) or self._flows.get(run.name)
-        return bound or self.server_environment
+        if run is not None and run.has_starter_code:
+            if run_id in self._inherited:
+                return self._inherited[run_id]
+            # An earlier owner started it, so the environment has been given again since.
+            run = self._host.view.run(run.origin)
+        return None if run is None else self._schedules.get(run.schedule) or self._flows.get(run.name)
 
     async def _reject_orphan(self, attempt: Attempt) -> Outcome:  # noqa: ASYNC124 - not while the log is applied
         run = self._host.engine.state.runs.get(attempt.assignment.key[0])

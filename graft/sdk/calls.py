@@ -5,26 +5,18 @@ from __future__ import annotations
 import os
 import pickle
 import shutil
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from graft.app.location import Location
 from graft.errors import GraftError, UsageError
-from graft.sdk.processes import EngineProcess, engines
+from graft.sdk.processes import EngineProcess, engines, notify
 from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
 
 MAX_ENGINES: Final = 3  # that may exit during one call
-
-
-def notify(text: str) -> None:
-    """Print a line on the host's standard error."""
-    if sys.stderr is not None:
-        with suppress(OSError, ValueError):
-            sys.stderr.write(f"{text}\n")
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from graft.errors import GraftError, Unreachable
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
-from graft.sdk.messages import DETACHED, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
+from graft.sdk.messages import DETACHED, NOTICE, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
 from graft.sdk.session import Reply, Session
 from graft.worker.hosts.__main__ import take_channel
 
@@ -76,7 +76,7 @@ class _Engine:
     def __init__(self, control: socket.socket, location: Location, resumed_flows: set[str]) -> None:
         self._control, self._location = control, location
         self._resumed_flows = resumed_flows  # see `Session`
-        self._runs: dict[str, None] = {}  # see `Session`
+        self._runs: dict[str, bool] = {}  # see `Session`
         self._notices: list[str] = []
         self._accepted, self._backlog = trio.open_memory_channel[int](math.inf)
         self._connections: list[_Connection] = []
@@ -154,7 +154,12 @@ class _Engine:
         live = service.all_live_runs()
         busy = (run for run in live if not (run.paused or run.app) and run.waiting is None)
         active = {run.run_id for run in busy if HOOK_MARK not in run.run_id}
+        active -= {run.id for run in service.departure.runs()}
         has_others = active - {stored_name(self._location.namespace, run_id) for run_id in self._runs}
+        if not has_others:  # Otherwise those may be waiting for them.
+            await service.leave_started_runs(self._notify_at_exit)
+        for text in service.departure.describe(self._location.flags):
+            self._notify_at_exit(text)
         if has_others or service.has_app_steps():
             with suppress(OSError):
                 self._control.send(DETACHED)
@@ -165,6 +170,11 @@ class _Engine:
         elif active:
             return exit_codes.INTERRUPTED
         return exit_codes.SUCCEEDED
+
+    def _notify_at_exit(self, text: str) -> None:
+        """Show a message in the host, which has no call left to receive it."""
+        with suppress(OSError):
+            self._control.sendall(NOTICE + " ".join(text.splitlines()).encode(errors="replace") + b"\n")
 
     def _check_directory(self) -> None:
         """Exit if the data directory was deleted or replaced, without cleaning up what may belong to a new owner."""
@@ -178,6 +188,7 @@ class _Engine:
         while True:
             await trio.sleep(POLL_SECONDS)
             self._check_directory()
+            await session.resume_descendants(self._notices.append)
             if await session.has_unfinished_runs() or self._connections or self._resumed_flows:
                 self._used_at = time.monotonic()
             elif time.monotonic() - self._used_at >= self._idle_seconds:

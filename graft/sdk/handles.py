@@ -22,8 +22,9 @@ from graft.plan.tags import escape
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
-from graft.sdk.calls import call, notify, transfer_directory
+from graft.sdk.calls import call, transfer_directory
 from graft.sdk.messages import Failure, Outputs
+from graft.sdk.processes import notify
 from graft.sdk.results import ResultType, import_result_module, restore_exception
 from graft.sdk.waiters import BLOCKING, Waiter, complete
 from graft.usercode.replies import convert_reply, convert_state

@@ -17,9 +17,8 @@ from attrs import evolve, frozen
 from graft.app.flows.validated_params import param_types
 from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
-from graft.sdk.calls import notify
 from graft.sdk.messages import Program, pop_message
-from graft.sdk.processes import child_command, host_state
+from graft.sdk.processes import child_command, host_state, notify
 from graft.sdk.results import ResultType
 from graft_dsl.python.steps import FlowFile, FlowFunction
 

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
 DETACHED: Final = b"d"  # the response to closing it, if the engine stays for the runs of other processes
+NOTICE: Final = b"n"  # before that response, followed by a line for the user
 READ_BYTES: Final = 1 << 18
 _LENGTH: Final = struct.Struct("!Q")
 

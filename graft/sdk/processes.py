@@ -23,7 +23,7 @@ from functools import partial
 from typing import Final
 
 from graft.app.location import Location
-from graft.sdk.messages import CALL, DETACHED, READ_BYTES, RETIRE, encode, pop_message
+from graft.sdk.messages import CALL, DETACHED, NOTICE, READ_BYTES, RETIRE, encode, pop_message
 from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work
@@ -31,6 +31,13 @@ MAX_DIAGNOSTIC_BYTES: Final = 4000
 
 Deliver = Callable[[tuple[str, bytes | None, threading.Thread | None]], object]
 """A receiver of replies: the kind (or `lost`), the payload, and the connection's thread if it is about to exit."""
+
+
+def notify(text: str) -> None:
+    """Print a line on the host's standard error."""
+    if sys.stderr is not None:
+        with suppress(OSError, ValueError):
+            sys.stderr.write(f"{text}\n")
 
 
 def host_state() -> Hashable:
@@ -187,7 +194,10 @@ class EngineProcess:
             self._connection.flush()
         with suppress(OSError):
             self.control.shutdown(socket.SHUT_WR)
-            if self.control.recv(1) == DETACHED:
+            with self.control.makefile("rb") as responses:
+                while (kind := responses.read(1)) == NOTICE:
+                    notify(f"graft: {responses.readline().decode(errors='replace').rstrip()}")
+            if kind == DETACHED:
                 return
         self._process.wait()
 

@@ -8,7 +8,7 @@ import math
 import os
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
@@ -20,13 +20,14 @@ from attrs import Factory, define, evolve
 from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.json_records import walk_steps
-from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Resume, Retry, Signal, Upgrade
+from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Retry, Signal, Upgrade
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start
+from graft.app.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.app.data_directory import find_step
 from graft.app.flows.bundles import prepare_base
 from graft.app.flows.deployments import check_path_params
@@ -60,6 +61,7 @@ RESUME_SECONDS: Final = 0.1  # without news, before a wait checks whether its ru
 MAX_STARTS: Final = 128  # in progress; the others queue
 MAX_FETCHES: Final = 32  # results that are being read, each of which may have a file open
 MAX_RESUMES: Final = 8
+MAX_FINISHED: Final = 1000  # tracked runs that share one search for their descendants
 MAX_POLLS: Final = 16  # per `POLL_SECONDS`, by all calls together
 _ITEM: Final = re.compile(r"\[[^]]*]")  # in the path of a step
 
@@ -129,9 +131,9 @@ class _SharedLookups:
 class Session:
     """A host's view of a service.
 
-    `runs` has the ids of the local runs that the host started or continued, as an ordered set. It outlives the session,
-    so that they continue under the next owner of the data directory. So does `resumed_flows`, the names of the flows
-    whose interrupted runs it adopts.
+    `runs` has the ids of the local runs that the host started or continued, each with whether it has finished. A
+    finished one is replaced by its unfinished descendants. `runs` outlives the session, so that they continue under the
+    next owner of the data directory. So does `resumed_flows`, the names of the flows whose interrupted runs it adopts.
     """
 
     WAITS: Final = frozenset(
@@ -143,13 +145,14 @@ class Session:
         self,
         service: Service,
         location: Location,
-        runs: dict[str, None],
+        runs: dict[str, bool],
         resumed_flows: set[str],
         nursery: trio.Nursery,
     ) -> None:
         self._service, self._location, self._runs = service, location, runs
         self._resumed_flows = resumed_flows
         self._checked_schedules: set[str] = set()  # by the names of their flows
+        self._resumed: set[str] = set()  # the runs whose descendants have yet to be resumed
         self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
         self._monitor, self._lookups = RunMonitor(service, self._watch, nursery), _SharedLookups()
@@ -167,12 +170,25 @@ class Session:
             await trio.sleep(POLL_SECONDS)
 
     async def resume_runs(self, notify: Callable[[str], None]) -> None:
-        for run_id in list(self._runs):
+        self._resumed.update(self._runs)
+        for run_id in [run_id for run_id, is_finished in self._runs.items() if not is_finished]:
             try:
                 await self._resume(run_id)
             except UsageError as error:
                 del self._runs[run_id]
                 notify(str(error))
+        await self.resume_descendants(notify)
+
+    async def resume_descendants(self, notify: Callable[[str], None]) -> None:
+        """Resume the runs that were started by those that have been resumed since the last call."""
+        run_ids = self._resumed
+        self._resumed = set()
+        if run_ids and not self._location.is_remote:
+            await self._resume_all(await RelatedRuns(self._service).descendants(run_ids), notify)
+
+    async def _resume_all(self, runs: Iterable[RunSummary], notify: Callable[[str], None]) -> None:
+        for run_id in await resume_all(self._service, runs, notify):
+            self._track(run_id)
 
     async def adopt_runs(self, notify: Callable[[str], None]) -> None:
         """Resume the runs of `resumed_flows` as they are interrupted, until cancelled."""
@@ -185,27 +201,36 @@ class Session:
         await adopt_runs(self._service, self._resumed_flows, self._resume, notify_once)
 
     async def has_unfinished_runs(self) -> bool:
-        """Check the runs in rotation, and forget those that have finished."""
-        for run_id in list(self._runs):
+        """Check the runs in rotation, and replace those that have finished by their descendants."""
+        has_unfinished = False
+        for run_id in [run_id for run_id, is_finished in self._runs.items() if not is_finished]:
             with suppress(UnknownRun):
                 if (await self._service.summary(run_id)).status not in FINAL:
                     self._runs[run_id] = self._runs.pop(run_id)
-                    return True
-            del self._runs[run_id]
-        return False
+                    has_unfinished = True
+                    break
+            self._runs[run_id] = True
+
+        finished = [run_id for run_id, is_finished in self._runs.items() if is_finished]
+        if not finished or (has_unfinished and len(finished) < MAX_FINISHED):
+            return has_unfinished
+        descendants = await RelatedRuns(self._service).descendants(finished)
+        for run_id in finished:
+            if self._runs[run_id]:  # It has not been retried meanwhile.
+                del self._runs[run_id]
+        for run in descendants:
+            if not (run.app or run.is_interrupted):
+                self._track(run.run_id)
+        return bool(self._runs)
 
     def _track(self, run_id: str) -> None:
         if not self._location.is_remote:
-            self._runs[run_id] = None
+            self._runs[run_id] = False
 
     async def _resume(self, run_id: str) -> None:
-        if (await self._service.summary(run_id)).is_interrupted:
-            try:
-                await self._service.submit(Resume(run_id))
-            except RunConflict:
-                if (await self._service.summary(run_id)).is_interrupted:  # noqa: ASYNC120 - otherwise another caller was faster
-                    raise
+        if await resume_interrupted(self._service, run_id):
             self._track(run_id)
+            self._resumed.add(run_id)
 
     async def ping(self, reply: Reply) -> None:
         """Return once the location has a service, which this process provides if no other does."""
@@ -263,6 +288,8 @@ class Session:
                 if message is not None:
                     operation = Request if message.is_request else Signal
                     await self._service.submit(operation(run_id, message.name, message.data, message.id))
+                elif any(map(is_async, existing.plan.blocks)):  # Even a finished run may have left some interrupted.
+                    self._resumed.add(run_id)
                 await self._resume(run_id)
         finally:
             self._starting[run_id] -= 1
@@ -613,10 +640,29 @@ class Session:
         waiting = None
         while run := await self._monitor.wait(run_id, waiting):
             if (waiting := run.waiting) is not None:
-                item = (await self._lookups.get("inbox", self._blocked_runs)).get(run_id)
+                async with self._fetches:
+                    awaited = await self._resume_awaited(run_id)
+                if awaited is None:
+                    waiting = None
+                    continue
+                blocked = await self._lookups.get("inbox", self._blocked_runs)
+                items = [blocked[id] for id in (run_id, *awaited) if id in blocked]
+                item = max(items, key=self._is_failure, default=None)
                 if item is not None and self._is_failure(item):
                     raise RunBlocked(item, self._location.flags)
-                await reply("notice", f"run {run_id} is waiting: {waiting if item is None else item.ask}")
+                own = blocked.get(run_id)
+                await reply("notice", f"run {run_id} is waiting: {waiting if own is None else own.ask}")
+
+    async def _resume_awaited(self, run_id: str) -> list[str] | None:
+        """Return the ids of the runs that a blocked run waits for, or None after resuming one of them."""
+        with suppress(UnknownRun):
+            view = await self._service.get(run_id, brief=True)
+            awaited = [other async for other in RelatedRuns(self._service).awaited(view)]
+            interrupted = [other.run_id for other in awaited if other.is_interrupted]
+            for other_id in interrupted:
+                await self._resume(other_id)
+            return None if interrupted else [other.run_id for other in awaited]
+        return []
 
     def _is_failure(self, item: InboxItem) -> bool:
         # Outside a test, another release may yet continue a run that the current one cannot.

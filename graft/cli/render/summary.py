@@ -15,7 +15,7 @@ import attrs
 
 from graft import formatting
 from graft.api import exit_codes
-from graft.api.json_records import walk_steps
+from graft.api.json_records import exit_code, walk_steps
 from graft.api.runs import AWAITS_WORKER
 from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
 from graft.app.analysis.outline import run_nodes
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 
 MAX_ERRORS = 5
 MAX_WAITS = 8
+MAX_BLOCKERS = 3
 TAIL_LINES, TAIL_COLUMNS = 10, 2000  # limits for step output; errors are never truncated
 MAX_NAMED = 5
 
@@ -129,14 +130,39 @@ def print_summary(
     hidden = len(errors) - MAX_ERRORS
     if hidden > 0:
         note(paint(f"\n… {hidden} more error{'s' * (hidden != 1)}", "dim"))
-    hints = list(next_commands(view, code, flags)) if persistent else []
+    if persistent:
+        _print_commands([*next_commands(view, code, flags), *_other_run_commands(view, flags)], paint)
+    if view.outputs:
+        out_value(formatting.pretty_json(displayed(view.outputs)))
+
+
+def _print_commands(hints: Sequence[tuple[str, str]], paint: Paint) -> None:
     if hints:
         note()
     widest = max((len(command) for command, _ in hints), default=0)
     for command, description in hints:
         note(f"  {command.ljust(widest)}  {paint(description, 'dim')}")
-    if view.outputs:
-        out_value(formatting.pretty_json(displayed(view.outputs)))
+
+
+def _other_run_commands(view: RunView, flags: str) -> Iterator[tuple[str, str]]:
+    """Suggest the log of another run that the flow has used, preferably one whose call has failed."""
+    calls = [step for step in walk_steps(view.steps) if step.other_run not in ("", view.run_id)]
+    if calls:
+        step = next((step for step in calls if step.status in BAD), calls[-1])
+        yield f"graft logs {step.other_run}{flags}", f"show the output of the run of {step.path}"
+
+
+def print_blockers(views: Sequence[RunView], *, flags: str, persistent: bool) -> None:
+    """Print why the runs that hold up the followed run cannot continue, as for that run itself."""
+    paint = Paint.of(sys.stderr)
+    for view in views[:MAX_BLOCKERS]:
+        note(f"\nit depends on run {view.run_id}:")
+        for line in (headline(view, unicode=supports_unicode(sys.stderr)), *waiting_lines(view)):
+            note(styles.paint_line(line, paint))
+        if persistent:
+            _print_commands(next_commands(view, exit_code(view), flags), paint)
+    if len(views) > MAX_BLOCKERS:
+        note(paint(f"\n… and on {len(views) - MAX_BLOCKERS} more", "dim"))
 
 
 def _print_tail(error: ErrorRecord, tail: list[str], bar: str, columns: int | None, verbosity: Verbosity) -> None:

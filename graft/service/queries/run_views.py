@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
@@ -21,6 +22,7 @@ from graft.api.runs import (
     RunView,
     StepView,
     Template,
+    condition,
     error_line,
 )
 from graft.engine.driver.state.paths import Paths
@@ -45,7 +47,16 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
-from graft.statuses import BAD, FINAL, MAY_STILL_RUN, NEVER_STARTED, NOTHING_TO_UNDO, STORE_FULL, WARNING_PREFIX
+from graft.statuses import (
+    BAD,
+    FINAL,
+    INTERRUPTED,
+    MAY_STILL_RUN,
+    NEVER_STARTED,
+    NOTHING_TO_UNDO,
+    STORE_FULL,
+    WARNING_PREFIX,
+)
 from graft.usercode.environments.flow_base import base_directory
 
 _TIE_BREAKS: Final = {
@@ -55,6 +66,7 @@ _TIE_BREAKS: Final = {
 }
 
 MAX_HOOKS: Final = 20  # most recent hook runs shown with their parent
+MAX_BLOCKERS: Final = 3  # in the description of a waiting run
 MAX_NAME: Final = 40  # characters
 MAX_NAMED: Final = 1000  # items of larger maps are not named
 MAX_ITERATIONS: Final = 1000  # only the latest iterations of a loop are read
@@ -511,7 +523,8 @@ def step_reason(view: StateView, step: Step) -> str:
 def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0) -> str | None:
     """Describe the user action that blocks a run, or return None if it has finished or can make progress.
 
-    `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block.
+    `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block. A step that
+    waits for another run is blocked exactly if that run is, so the description may name other runs.
     """
     if run.status in FINAL:
         return None
@@ -522,12 +535,43 @@ def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Pat
         live = list(live)
         if not any(step.member for step in live):
             return "space in the store: see `graft status`"
-    parked = []
-    for step in live:
-        if step.needs_user and not _is_expired(step, wall):
-            parked.append(step)
-        elif step.child == NONE and not step.is_passive(wall):  # a parent step's progress depends on its children
+    own = _blocked_steps(live, wall)
+    if not own:
+        return None
+
+    def describe(step: Step) -> str:
+        return f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}"
+
+    reasons = [describe(step) for step in islice((step for step in own if step.needs_user), MAX_BLOCKERS)]
+    pending = deque(step.peer.no for step in own if step.awaits_peer and step.peer)
+    visited = {run.no}
+    while pending:
+        number = pending.popleft()
+        if number in visited:
+            continue
+        visited.add(number)
+        other = view.run(number)
+        if other is None or other.status in FINAL:
             return None
-    parked.sort(key=lambda step: (step.scope, step.ordinal))
-    reasons = (f"{paths.path(step.run, step.scope, step.ordinal)}: {step_reason(view, step)}" for step in parked[:3])
-    return "; ".join(reasons) or None
+        # Resuming a run also resumes the interrupted runs that it waits for.
+        if other.paused and not (run.paused and other.paused == INTERRUPTED):
+            reasons.append(f"run {unqualified(other.id)}, which is {condition(other.status, other.paused, None)}")
+            continue
+        blocked = _blocked_steps(view.live_steps(number), wall)
+        if not blocked:
+            return None
+        needing_user = islice((step for step in blocked if step.needs_user), max(0, MAX_BLOCKERS - len(reasons)))
+        reasons += [f"{unqualified(other.id)}/{describe(step)}" for step in needing_user]
+        pending.extend(step.peer.no for step in blocked if step.awaits_peer and step.peer)
+    return "; ".join(reasons[:MAX_BLOCKERS]) or f"{describe(own[0])}, in a cycle of runs that wait for each other"
+
+
+def _blocked_steps(live: Iterable[Step], wall: int) -> list[Step]:
+    """Return the steps that wait for a user or another run, in order, or none if any other can make progress."""
+    blocked = []
+    for step in live:
+        if step.awaits_peer or (step.needs_user and not _is_expired(step, wall)):
+            blocked.append(step)
+        elif step.child == NONE and not step.is_passive(wall):  # a parent step's progress depends on its children
+            return []
+    return sorted(blocked, key=lambda step: (step.scope, step.ordinal))

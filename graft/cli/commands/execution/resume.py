@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -9,6 +11,7 @@ import click
 
 from graft.api import exit_codes
 from graft.api.operations import Resume
+from graft.app.cooperation.related_runs import RelatedRuns
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.recovery import (
@@ -23,11 +26,13 @@ from graft.cli.options.runs import StepName, continuing_options, force_option, r
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note
-from graft.errors import UsageError
+from graft.errors import UnknownRun, UsageError
+from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
+    from graft.api.runs import RunSummary
 
 
 @click.command("resume")
@@ -43,6 +48,9 @@ def resume(
     Finished steps are not repeated. Attempts that were lost with the process restart, and do not count against the
     retry limit. Exit codes and Ctrl-C work as in `graft run`.
 
+    The interrupted runs that it has started or waits for are resumed too. If it has finished, the command waits for
+    the runs that it started instead.
+
     A paused run is resumed only if you name it. If its process is still alive, `graft unpause` continues it without
     waiting.
     """
@@ -51,7 +59,7 @@ def resume(
             for line in read(location, lambda source: _preview(source, run)):
                 note(line)
             return exit_codes.SUCCEEDED
-        from graft.cli.session import attach_to_run, run_with_service
+        from graft.cli.session import attach_to_run, resume_other_runs, run_with_service
 
         chosen: list[str] = []
 
@@ -60,6 +68,14 @@ def resume(
             if is_first:
                 chosen.append(await choose_run_to_resume(engine, run, note))
             view, since = await engine.get(chosen[0]), None
+            attach = partial(
+                attach_to_run, as_json=as_json, wait=not no_wait, flags=location.flags, verbosity=verbosity
+            )
+            if view.status in FINAL and (
+                started := await RelatedRuns(engine).descendants([view.run_id], view.started_at)
+            ):
+                await resume_other_runs(engine, view.run_id)
+                return await _follow_started(engine, view, started, interrupts, attach)
             if view.paused == MANUAL and not is_first:
                 pass  # it was paused while this command waited
             elif view.status not in FINAL and view.paused:
@@ -68,22 +84,39 @@ def resume(
                 await engine.submit(Resume(view.run_id))
             elif view.status not in FINAL:
                 note(f"run {view.run_id} is already running")
-            return await attach_to_run(
-                engine,
-                view.run_id,
-                interrupts,
-                as_json=as_json,
-                wait=not no_wait,
-                since=since,
-                flags=location.flags,
-                verbosity=verbosity,
-            )
+            await resume_other_runs(engine, view.run_id)
+            return await attach(engine, view.run_id, interrupts, since=since)
 
         return run_with_service(location.accepting_environment(), interrupts, body)
 
 
+async def _follow_started(
+    engine: Service,
+    starter: RunSummary,
+    runs: list[RunSummary],
+    interrupts: Interrupts,
+    attach: Callable[[Service, str, Interrupts], Awaitable[int]],
+) -> int:
+    """Follow a finished run's descendants in turn, including later ones. Return the first exit code that is not 0."""
+    codes: dict[str, int] = {}
+    while runs:
+        for run in runs:
+            with suppress(UnknownRun):  # It has finished, and was removed.
+                codes[run.run_id] = await attach(engine, run.run_id, interrupts)
+            if interrupts.count:
+                return codes.get(run.run_id, exit_codes.INTERRUPTED)
+        unfinished = await RelatedRuns(engine).descendants([starter.run_id], starter.started_at)
+        runs = [run for run in unfinished if run.run_id not in codes]
+    return next(filter(None, codes.values()), exit_codes.SUCCEEDED)
+
+
 async def _preview(source: RunReader, run: str | None) -> list[str]:
-    return describe_resume(await source.get(await choose_run_to_resume(source, run, note)))
+    view = await source.get(await choose_run_to_resume(source, run, note))
+    lines = [] if view.status in FINAL else describe_resume(view)
+    descendants = await RelatedRuns(source).descendants([view.run_id], view.started_at)
+    if started := [other.run_id for other in descendants if other.is_interrupted]:
+        lines.append(f"resume the runs that {view.run_id} started: {join_names(started)}")
+    return lines
 
 
 @click.command("retry")

@@ -296,7 +296,7 @@ def _start(
 
     from graft.api.starts import Start, new_run_id
     from graft.cli.follow import detached_text
-    from graft.cli.session import resume_if_interrupted, run_detached, run_with_service
+    from graft.cli.session import resume_if_interrupted, resume_other_runs, run_detached, run_with_service
 
     plan = compiled.plan if selection is None else selection.plan
     # Choosing the id here makes the start idempotent, even if it is retried against another process.
@@ -347,6 +347,7 @@ def _start(
         is_active = await start(engine)
         if options["run_id"] is not None or is_reused:
             await resume_if_interrupted(engine, run_id)
+            await resume_other_runs(engine, run_id)
         _print_started(run_id, location, is_active=is_active and not is_reused, as_json=options["as_json"])
         return exit_codes.SUCCEEDED
 
@@ -453,9 +454,11 @@ async def _with_dashboard(
 async def _follow_run(
     engine: Service, run_id: str, new_plan: Plan | None, options: dict[str, Any], interrupts: Interrupts
 ) -> int:
-    from graft.cli.session import attach_to_run, resume_if_interrupted
+    from graft.cli.session import attach_to_run, resume_if_interrupted, resume_other_runs
 
     interrupted = await resume_if_interrupted(engine, run_id)
+    if interrupted:
+        await resume_other_runs(engine, run_id)
     return await attach_to_run(
         engine,
         run_id,
