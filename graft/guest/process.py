@@ -48,7 +48,7 @@ from graft.worker.kinds.handlers import HANDLERS, Handler
 from graft.worker.python.asyncio_loop import shared_loop
 from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
-from graft.worker.python.current_step import PythonStep, current
+from graft.worker.python.current_step import PythonStep, StepRun, current
 from graft.worker.python.exceptions import classify_exception
 from graft.worker.python.thread_slots import ThreadSlot
 from graft_dsl.python.steps import FlowFunction
@@ -119,7 +119,7 @@ class GuestProcess:
 
     def load_function(self, attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
         if attempt.python_step is None:
-            attempt.python_step = PythonStep(attempt, attempt.resources.supervisor)
+            attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, StepRun.of(attempt.assignment))
             attempt.python_step.guest = self._guest
             current.set(attempt.python_step)
         return self._resolve(action)

@@ -5,7 +5,7 @@ user's program (the *host*). It runs in a child process instead, which acts like
 data directory, or connects to its owner or to a cluster. See docs/internals/library.md.
 
 ======  =====================================================================================
-host    `functions`, `handles`, `calls`, `processes`, `waiters`, `loading`, `results`
+host    `functions`, `handles`, `calls`, `processes`, `waiters`, `loading`, `results`, `in_steps`
 both    `messages`
 child   `engine`, `session`; `compiler` runs in a separate, short-lived process
 ======  =====================================================================================

@@ -41,7 +41,12 @@ def locate(flow: object, given: LocationArguments) -> Location:
         return resolve_location(*given)
     if given.has_address:
         return resolve_location(*given.with_defaults(flow.app.location_arguments))
-    return _in_namespace(flow.app.location, given.namespace)
+    return in_namespace(flow.app.location, given.namespace)
+
+
+def declared_location(flow: object) -> LocationArguments | None:
+    """Return the location that the app of a flow object was given, or None if it has no app."""
+    return flow.app.location_arguments if isinstance(flow, FlowFunction) and flow.app is not None else None
 
 
 def locate_app_file(program: Program, declared: LocationArguments, given: LocationArguments) -> Location:
@@ -49,19 +54,19 @@ def locate_app_file(program: Program, declared: LocationArguments, given: Locati
     release = split_app_base(str(program.base))
     for app in entered_apps:
         if release is not None and app.name == release.app and not given.has_address:
-            return _in_namespace(app.location, given.namespace)
+            return in_namespace(app.location, given.namespace)
     return resolve_location(*given.with_defaults(declared))
 
 
-def search_locations(given: LocationArguments) -> list[Location]:
+def search_locations(given: LocationArguments, *, with_default: bool = True) -> list[Location]:
     """Return the locations in which to look for a run whose flow is unknown. A test reaches only its own."""
     if given.has_address or not entered_apps:
         return [resolve_location(*given)]
-    locations = [_in_namespace(app.location, given.namespace) for app in entered_apps]
+    locations = [in_namespace(app.location, given.namespace) for app in entered_apps]
     if tested := [location for location in locations if location.is_temporary]:
         return tested
     default = resolve_location(*given)
-    if default.is_remote or os.path.isdir(default.data):
+    if with_default and (default.is_remote or os.path.isdir(default.data)):
         locations.insert(0, default)
     return list({_address(location): location for location in locations}.values())
 
@@ -103,5 +108,6 @@ def _address(location: Location) -> tuple[object, str]:
     return frozenset(location.servers) or os.path.abspath(location.data), location.namespace
 
 
-def _in_namespace(location: Location, namespace: str | None) -> Location:
+def in_namespace(location: Location, namespace: str | None) -> Location:
+    """Return a location with the namespace that a caller has given, if any."""
     return location if namespace is None else evolve(location, namespace=validate_namespace(namespace))

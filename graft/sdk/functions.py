@@ -19,22 +19,24 @@ from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
 from graft.sdk.apps import (
     apps_at,
+    declared_location,
     describe_location,
     find_entered_flow,
     flow_of_run,
     locate,
     locate_app_file,
-    search_locations,
 )
 from graft.sdk.arguments import Data, RunName, Server, check_caller, check_timeout, message_of, run_name
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.handles import AsyncRun, Run
+from graft.sdk.in_steps import confine, confine_search
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
 from graft.sdk.messages import Program
 from graft.sdk.params import prepare_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft.worker.python.current_step import calling_run
 from graft_dsl.python.recording import in_async_flow
 
 if TYPE_CHECKING:
@@ -412,18 +414,26 @@ def shutdown() -> None:
 
 
 async def _load(
-    waiter: Waiter, flow: Flow, given: LocationArguments, run_id: str | None = None
+    waiter: Waiter, flow: Flow, given: LocationArguments, run_id: str | None = None, *, is_awaited: bool = False
 ) -> tuple[Program, LoadedFlow | None, Location]:
-    """Compile a flow, or look up a deployed one, which has no source from which to restore result types."""
+    """Compile a flow, or look up a deployed one, which has no source from which to restore result types.
+
+    `is_awaited` is True if the caller waits for the run to finish, in which case a step may use any location.
+    """
     location = locate(flow, given)
-    if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
+    if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data) or calling_run()):  # noqa: ASYNC240
         from graft.app.flows.loading import is_deployed_name
 
         if is_deployed_name(flow):
-            return await call(waiter, location, "deployed", flow, run_id), None, location
+            if not is_awaited:
+                location = await confine(waiter, location, given)
+            if location.is_remote or os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
+                return await call(waiter, location, "deployed", flow, run_id), None, location
     loaded = await waiter.compute(lambda: load_flow(flow))
     if loaded.location_arguments is not None:
         location = locate_app_file(loaded.program, loaded.location_arguments, given)
+    if not is_awaited:
+        location = await confine(waiter, location, given, loaded.location_arguments or declared_location(flow))
     return loaded.program, loaded, location
 
 
@@ -442,6 +452,8 @@ async def _prepare(
     given: LocationArguments,
     executor: str | None,
     message: Message | None = None,
+    *,
+    is_awaited: bool = False,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
     """Return the handle of a run, and the function that starts it."""
     check_caller()
@@ -449,7 +461,7 @@ async def _prepare(
     if run_id is not None and validate_run_id(run_id) in LAST:
         raise UsageError(f"the id {run_id!r} is reserved for the newest run", hint="choose another id")
     flow = _resolve_name(flow, given)
-    program, loaded, location = await _load(waiter, flow, given, run_id)
+    program, loaded, location = await _load(waiter, flow, given, run_id, is_awaited=is_awaited)
     if not program.is_app or not apps_at(location):
         warn_if_test_database_is_active(is_app=program.is_app)
     if not program.is_app:
@@ -530,7 +542,7 @@ async def _request(
 async def _run(
     waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
 ) -> Any:
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor, is_awaited=True)
     handle._check_may_wait()
     location = handle._location
     run_id = name.id
@@ -553,7 +565,7 @@ async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: Loca
     check_caller()
     run_id = name.address()
     if flow is None:
-        summary, location = await _find_run(waiter, run_id, search_locations(given))
+        summary, location = await _find_run(waiter, run_id, await confine_search(waiter, given))
         entered = flow_of_run(summary, location)
         loaded = None if entered is None else await waiter.compute(lambda: load_flow(entered))
     else:

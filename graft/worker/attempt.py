@@ -12,7 +12,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from graft.errors import ExpressionError
+from graft.errors import ExpressionError, StoreReadOnly
 from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
@@ -54,6 +54,10 @@ EMPTY_TABLE: Tree = ("dict",)
 NO_LOG = StepLog(None, 0)
 MAX_WARNING_CHARS = 600
 NO_STREAM = "`ctx.emit` has no effect on an external executor, in a simulation, or before cluster version 12"
+NESTED_STORE_HINT = (
+    "a step cannot keep runs in its flow's directory: await the other flow in the function of an async flow, "
+    "or start it there with `await graft.astart(…)`"
+)
 _DENIED = re.compile(
     "permission(?!error)|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE
 )
@@ -338,7 +342,10 @@ class RunningAttempt:
             )
         workspace = self.assignment.workspace
         text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
-        if _DENIED.search(text) and workspace.read_only_hint not in text:
+        if workspace.is_read_only and isinstance(failure.exception, StoreReadOnly):
+            # A writable directory would be no cure, since a store in it is deleted with the run's copy of the code.
+            failure.detail = f"{failure.detail}\n{NESTED_STORE_HINT}".lstrip("\n")
+        elif _DENIED.search(text) and workspace.read_only_hint not in text:
             failure.detail = f"{failure.detail}\n{workspace.read_only_hint}".lstrip("\n")
         retry = self.assignment.node.retry
         is_permanent = self.is_failure_permanent and retry is not None and failure.type not in retry.on

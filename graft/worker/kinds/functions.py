@@ -45,7 +45,7 @@ from graft.worker.processes.step_processes import KILLED_SECONDS, LEFTOVER_GRACE
 from graft.worker.processes.stop_signals import SIGNAL_DELAY_SECONDS, was_signalled_since
 from graft.worker.python import import_context
 from graft.worker.python.added_nodes import encode_added
-from graft.worker.python.current_step import PythonStep
+from graft.worker.python.current_step import PythonStep, StepRun
 from graft.worker.python.exceptions import as_raised, classify_exception, to_failure
 from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.process_state import guard_shared_state, hook_variables
@@ -69,7 +69,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     """Import the pinned or else the current version of the target. Raises StepFailure."""
     resources, process_state = attempt.resources, attempt.resources.process_state
     if attempt.python_step is None:
-        attempt.python_step = PythonStep(attempt, resources.supervisor)
+        attempt.python_step = PythonStep(attempt, resources.supervisor, StepRun.of(attempt.assignment))
         attempt.python_step.keep_variable = process_state.keep_variable
         hook_variables()
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log

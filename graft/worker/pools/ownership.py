@@ -47,7 +47,7 @@ class PoolOwner:
 
     def __init__(self, creator: PythonStep) -> None:
         self._creator = weakref.ref(creator)
-        self.step = PythonStep(self, creator.supervisor)
+        self.step = PythonStep(self, creator.supervisor, creator.run)
         self.step.variables = creator.variables
 
     @property

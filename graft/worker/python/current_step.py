@@ -10,9 +10,10 @@ import os
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
+    from graft.worker.assignment import Assignment
     from graft.worker.logs.descriptors import Pipe
     from graft.worker.logs.store import StepLog
     from graft.worker.processes.step_processes import StepProcesses
@@ -25,11 +26,24 @@ class HasLog(Protocol):
     def log(self) -> StepLog: ...
 
 
+class StepRun(NamedTuple):
+    """The run that a step belongs to."""
+
+    id: str  # with its namespace
+    started_ms: int
+    app: str  # the name of its app, or ""
+
+    @classmethod
+    def of(cls, assignment: Assignment) -> StepRun:
+        return cls(assignment.run_id, assignment.run_started_ms, "" if assignment.app is None else assignment.app.app)
+
+
 class PythonStep:
     """The execution state of one attempt at a Python step."""
 
-    def __init__(self, attempt: HasLog, supervisor: SupervisorClient) -> None:
+    def __init__(self, attempt: HasLog, supervisor: SupervisorClient, run: StepRun | None = None) -> None:
         self.attempt = attempt
+        self.run = run
         self.pid = os.getpid()
         self.supervisor = supervisor
         self.pipes: dict[str, Pipe] = {}  # log pipes by stream
@@ -79,6 +93,15 @@ def calling_step() -> PythonStep | None:
     """
     step = running_step() or thread_owner()
     return step if step is not None and step.guest is None else None
+
+
+def calling_run() -> StepRun | None:
+    """Return the run of the step that the calling code belongs to, also in a thread that the step has started."""
+    if (step := running_step()) is not None:
+        return step.run
+    # After its owner has finished, the thread of a pool may work for any code in this process.
+    owner = thread_owner()
+    return None if owner is None or owner.is_finished else owner.run
 
 
 def call_for_step(step: PythonStep, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
