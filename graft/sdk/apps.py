@@ -96,7 +96,7 @@ def check_may_block(location: Location) -> None:
         if app.is_on_loop():
             raise UsageError(
                 f"this call would block the event loop on which the app {app.name} runs its tasks",
-                hint="use `await graft.arun(…)`, or the handle that `astart` or `aget_run` returns",
+                hint="use an async function, such as `await graft.arun(…)`, or a handle from `astart` or `aget_run`",
             )
 
 

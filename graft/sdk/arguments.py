@@ -14,6 +14,7 @@ import msgspec
 from attrs import frozen
 
 from graft.api.starts import Message
+from graft.api.validation import validate_alias
 from graft.app.current_namespace import current_namespace
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import InvalidParams, UsageError
@@ -34,6 +35,11 @@ class RunName:
     id: str | None = None
     alias: str | None = None
 
+    @property
+    def is_generated(self) -> bool:
+        """True if the caller has given neither, and so could not find the run again."""
+        return self.id is None and self.alias is None
+
     def address(self) -> str:
         """Return the name by which the service finds the run. Raises TypeError if there is none."""
         if self.alias is not None:
@@ -44,11 +50,13 @@ class RunName:
 
 
 def run_name(id: object, alias: object) -> RunName:
-    """Combine the arguments `id` and `alias`, which may be numbers or UUIDs. Raises UsageError if both are given."""
-    if id is not None and alias is not None:
-        hint = "an `id` names one run forever, and an `alias` the newest of several"
+    """Combine the arguments `id` and `alias`, which may be numbers or UUIDs. Raises UsageError."""
+    if alias is None:
+        return RunName(id=None if id is None else str(id))
+    if id is not None:
+        hint = "an `id` names one run forever, and an `alias` names successive runs, each with a generated id"
         raise UsageError("`id` and `alias` are mutually exclusive", hint=hint)
-    return RunName(None if id is None else str(id), None if alias is None else str(alias))
+    return RunName(alias=validate_alias(str(alias)))
 
 
 def check_caller() -> None:

@@ -14,7 +14,7 @@ from graft.api.validation import validate_run_id
 from graft.app.data_directory import LAST
 from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.app.location import Location, LocationArguments
-from graft.errors import RunConflict, UnknownRun, UsageError
+from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.platform.wall_clock import now_ms
 from graft.sdk.apps import (
@@ -32,7 +32,7 @@ from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
-from graft.sdk.messages import Program
+from graft.sdk.messages import AliasStart, Program
 from graft.sdk.params import prepare_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
@@ -76,14 +76,16 @@ def run(
 ) -> Any:
     """Run a flow durably, and return what it returns. A TOML flow returns its outputs as a dict.
 
-    Ctrl-C cancels the run, unless it has an `id` by which it can be resumed. The flow of an `App` runs on that app's
-    workers, and its location defaults to the app's.
+    Ctrl-C cancels the run, unless it has an `id` or an `alias` by which it can be resumed. The flow of an `App` runs on
+    that app's workers, and its location defaults to the app's.
 
     Args:
         flow: A function decorated with `flow`, or a target of `graft run`: `"etl.toml"`, `"etl.py:load"` or the name
             of a deployed flow.
         params: Values for the flow's params.
         id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
+        alias: A name that successive runs share, instead of `id`. If the newest run with it is unfinished, that run is
+            used, and resumed if it was interrupted. Otherwise a run with a generated id is started.
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
@@ -92,7 +94,8 @@ def run(
     Raises:
         RunFailed: If the run failed, timed out or was cancelled.
         RunBlocked: If it needs an operator to resolve or retry a step.
-        RunConflict: If `id` belongs to a run with a different flow or different params.
+        RunConflict: If `id` belongs to a run with a different flow or different params, or `alias` to an
+            unfinished one.
         InvalidFlow: If the flow does not compile.
         InvalidParams: If `params` does not match the flow.
 
@@ -120,7 +123,10 @@ async def arun(
     executor: str | None = None,
     namespace: str | None = None,
 ) -> Any:
-    """Run a flow like `run`, under asyncio or Trio. Cancelling the call cancels the run, unless it has an `id`."""
+    """Run a flow like `run`, under asyncio or Trio, or in an async flow.
+
+    Cancelling the call cancels the run, unless it has an `id` or an `alias`.
+    """
     if in_async_flow():
         from graft.async_flows.peers import api
 
@@ -170,7 +176,7 @@ async def astart(
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
-    """Start or resume a run like `start`, under asyncio or Trio."""
+    """Start or resume a run like `start`, under asyncio or Trio, or in an async flow."""
     if in_async_flow():
         from graft.async_flows.peers import api
 
@@ -194,19 +200,22 @@ def signal_with_start(
     signal_id: str | None = None,
     **options: Unpack[_Placement],
 ) -> Run:
-    """Send a signal to the run `id`, and start that run in the same commit if it does not exist.
+    """Send a signal to the run with `id` or `alias`, and start that run in the same commit if there is none.
 
     Args:
         flow: As for `start`. An existing run must have the same params, and keeps its version of the flow.
         name: The name of the signal.
         payload: Its data.
         id: The id of the run.
+        alias: A name that successive runs share, instead of `id`. The signal goes to the unfinished run with it, or
+            else to a new one. If that run has closed the signal, this waits until it finishes or restarts.
         params: Values for the flow's params.
-        signal_id: An idempotency key for the signal.
+        signal_id: An idempotency key for the signal. With `alias`, it covers all runs that have had the alias.
         **options: `data`, `server`, `executor` and `namespace`, as for `start`.
 
     Raises:
-        RunConflict: If the run has finished, belongs to another flow, or has different params.
+        RunConflict: If the run belongs to another flow or has different params. With `id`, also if it has finished or
+            has closed the signal.
     """
     message = message_of(name, payload, signal_id, is_request=False)
     return Run(complete(_deliver(BLOCKING, flow, params, run_name(id, alias), message, **options)))
@@ -279,7 +288,7 @@ def request_with_start(
     returns: Any = Any,
     **options: Unpack[_Placement],
 ) -> Any:
-    """Send a request to the run `id` like `Run.request`, and start that run like `signal_with_start`.
+    """Send a request like `Run.request`, to a run that is found or started as by `signal_with_start`.
 
     Example::
 
@@ -366,7 +375,9 @@ def get_run(
     server: Server = None,
     namespace: str | None = None,
 ) -> Run:
-    """Return a handle of an existing run. Raises UnknownRun.
+    """Return a handle of the run with `id`, or of the newest one with `alias`. Raises UnknownRun.
+
+    The handle stays with that run, even if a later one takes the alias.
 
     `flow` supplies the types of the result. Without it, dataclasses, dates and the like stay in their JSON form.
     The runs of an app that this process has entered need neither `flow` nor a location.
@@ -455,7 +466,7 @@ async def _prepare(
     *,
     is_awaited: bool = False,
 ) -> tuple[AsyncRun, Callable[[], Awaitable[None]]]:
-    """Return the handle of a run, and the function that starts it."""
+    """Return the handle of a run, and the function that starts it. With an alias, that also sets the handle's id."""
     check_caller()
     run_id = name.id
     if run_id is not None and validate_run_id(run_id) in LAST:
@@ -474,18 +485,37 @@ async def _prepare(
     # A repeated id would return another run's result, and a service can start hundreds of runs in one second.
     run_id = run_id or new_run_id(plan.name, now_ms(), secrets.randbits(20)) + secrets.token_hex(4)
 
+    handle = AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app)
+
     async def submit() -> None:
         with transfer_directory() as uploads:
             sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
             if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
                 raise sent.error
             values = sent.params
-            if program.is_app:  # The service compares only these with an existing run, and adds the defaults.
-                values = {name: value for name, value in values.items() if name in (params or ())}
-            arguments = program, values, run_id, uploads, sent.json_forms, is_new, message
-            await call(waiter, location, "start", *arguments)
+            if program.is_app or name.alias:
+                # The service compares only these with an existing run, and adds the defaults.
+                values = {param: value for param, value in values.items() if param in (params or ())}
+            if name.alias:
+                start = AliasStart(name.alias, run_id, values, uploads, message)
+                handle.id = await _start_by_alias(waiter, location, program, start)
+            else:
+                arguments = program, values, run_id, uploads, sent.json_forms, is_new, message
+                await call(waiter, location, "start", *arguments)
 
-    return AsyncRun(run_id, location, loaded, waiter, is_app=program.is_app), submit
+    return handle, submit
+
+
+async def _start_by_alias(waiter: Waiter, location: Location, program: Program, start: AliasStart) -> str:
+    """Return the id of the run that was joined or created. Wait for as long as a run keeps the signal closed."""
+    while True:
+        try:
+            return str(await call(waiter, location, "start_by_alias", program, start))
+        except RunConflict as error:
+            if "alias" in error.fields:  # Its hint is for the command line.
+                error.hint = f"wait for `graft.get_run(alias={start.alias!r})` to finish, or choose another `alias`"
+            if error.code != ErrorCode.SIGNAL_CLOSED:
+                raise
 
 
 async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
@@ -516,10 +546,11 @@ async def _deliver(
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
-    name.address()
+    if name.is_generated:
+        raise TypeError("pass the `id` or the `alias` of the run")
     given = LocationArguments(data, server, namespace)
     handle, submit = await _prepare(waiter, flow, params, name, given, executor, message)
-    if message.is_request:
+    if message.is_request or name.alias:  # A signal to an alias may have to wait for the end of a run.
         handle._check_may_wait()
     await submit()
     return handle
@@ -545,19 +576,21 @@ async def _run(
     handle, submit = await _prepare(waiter, flow, params, name, given, executor, is_awaited=True)
     handle._check_may_wait()
     location = handle._location
-    run_id = name.id
     try:
         await submit()
         return await handle._result(None, resume=not location.is_remote)
     except (Exception, GeneratorExit):
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop
-        if run_id is None and waiter is BLOCKING:
+        if name.is_generated and waiter is BLOCKING:
             complete(call(BLOCKING, location, "abandon", handle.id))
-        elif run_id is None:
+        elif name.is_generated:
             post(location, "abandon", handle.id)
+        elif isinstance(interruption, KeyboardInterrupt) and name.alias:
+            # Repeating the call would start another run, if this one has finished by then.
+            interruption.add_note(f"the run was not cancelled; `graft.get_run(alias={name.alias!r})` finds it")
         elif isinstance(interruption, KeyboardInterrupt):
-            interruption.add_note(f"run {run_id} was not cancelled; repeat the call to get its result")
+            interruption.add_note(f"run {name.id} was not cancelled; repeat the call to get its result")
         raise
 
 
@@ -572,7 +605,7 @@ async def _get_run(waiter: Waiter, name: RunName, flow: Flow | None, given: Loca
         program, loaded, location = await _load(waiter, _resolve_name(flow, given), given)
         summary = await call(waiter, location, "summary", run_id)
         if summary.name != program.plan.name:
-            raise RunConflict(f"run {run_id} belongs to the flow {summary.name}, not {program.plan.name}")
+            raise RunConflict(f"run {summary.run_id} belongs to the flow {summary.name}, not {program.plan.name}")
     return AsyncRun(summary.run_id, location, loaded, waiter, is_app=bool(summary.app))
 
 

@@ -18,6 +18,7 @@ from graft.plan.apps import split_app_base
 from graft.plan.python_types import ANY, PythonType
 
 if TYPE_CHECKING:
+    from graft.api.starts import Message
     from graft.plan import Plan
     from graft.plan.deployment import RunRetention
     from graft.sdk.exceptions import RunFailed
@@ -64,6 +65,23 @@ class Program:
     @cached_property
     def _pickled(self) -> bytes:
         return pickle.dumps(astuple(self, recurse=False))
+
+
+@frozen
+class AliasStart:
+    """The arguments of a start by alias.
+
+    Attributes:
+        new_id: The id for the run, if one is created. It stays the same when the call is repeated.
+        params: The given params, without defaults, which an unfinished run must have too.
+        uploads: The directory with their payloads.
+    """
+
+    alias: str
+    new_id: str
+    params: dict[str, Any]
+    uploads: Path
+    message: Message | None
 
 
 @frozen

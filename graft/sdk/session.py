@@ -46,7 +46,7 @@ from graft.plan.spilled import is_spilled
 from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.exceptions import RunBlocked, failure_of
-from graft.sdk.messages import Failure, Outputs, Program, ReplyKind
+from graft.sdk.messages import AliasStart, Failure, Outputs, Program, ReplyKind
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft_dsl import Compiled
@@ -296,6 +296,46 @@ class Session:
             if not self._starting[run_id]:
                 del self._starting[run_id]
 
+    async def start_by_alias(self, reply: Reply, program: Program, start: AliasStart) -> str:
+        """Return the id of the unfinished run with an alias, which is resumed, or of a new one.
+
+        Raises RunConflict with the code `signal_closed` after a while, so that a host which has left is not served.
+        """
+        async with self._starts:
+            if any(map(is_spilled, start.params.values())):
+                await self._service.send_values(start.uploads)
+            base = program.base
+            if not program.is_app:
+                if program.schedules:
+                    await self._warn_about_schedules(reply, program)
+                base = await self._prepare_start(reply, program, start.params)
+            request = Start(
+                program.plan,
+                start.params,
+                base,
+                start.new_id,
+                retention=program.retention,
+                message=start.message,
+                alias=start.alias,
+                wait_seconds=0,
+            )
+            try:
+                return await self._join_or_create(request, is_app=program.is_app)
+            except RunConflict as error:
+                if error.code != ErrorCode.SIGNAL_CLOSED:
+                    raise
+        # The run has closed the signal, and can finish only if it is running. Other starts do not wait for that.
+        await self._resume(await self._service.resolve_alias(start.alias))
+        return await self._join_or_create(evolve(request, wait_seconds=WAIT_SECONDS), is_app=program.is_app)
+
+    async def _join_or_create(self, start: Start, *, is_app: bool) -> str:
+        run_id = await self._service.start_run(start)
+        if not is_app:
+            if run_id == start.run_id:
+                self._track(run_id)
+            await self._resume(run_id)
+        return run_id
+
     async def _start_for_app(
         self, program: Program, params: dict[str, Any], run_id: str, message: Message | None
     ) -> None:
@@ -317,16 +357,21 @@ class Session:
     async def _start_new(
         self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, message: Message | None
     ) -> None:
+        base = await self._prepare_start(reply, program, params)
+        await self._service.start_run(
+            Start(program.plan, params, base, run_id, retention=program.retention, message=message)
+        )
+        self._track(run_id)
+
+    async def _prepare_start(self, reply: Reply, program: Program, params: dict[str, Any]) -> Path:
+        """Return the base for a new run, and warn about the paths that it will not find."""
         base = await self._prepare_base(reply, program)
         if program.is_deployed:
             for text in await check_path_params(self._service, program.plan, str(base), params):
                 await reply("notice", f"warning: {text}")
         elif not self._location.is_remote:
             await self._warn_about_directories(reply, program)
-        await self._service.start_run(
-            Start(program.plan, params, base, run_id, retention=program.retention, message=message)
-        )
-        self._track(run_id)
+        return base
 
     async def _warn_about_directories(self, reply: Reply, program: Program) -> None:
         def fix(directory: Path) -> str:

@@ -8,7 +8,6 @@ import pytest
 import graft
 from graft import flow, task
 from tests.support.background import background_server
-from tests.support.matrices import release_except
 from tests.support.terminals import Program, graft_process
 
 pytestmark = pytest.mark.slow
@@ -70,7 +69,7 @@ def start_with(variables: dict):
     os.environ.update(variables)
     return start_child()
 
-@flow
+@flow(hosts=HOSTS)
 async def once(variables: dict = {}):
     return await start_with(variables)
 
@@ -107,7 +106,7 @@ def project(tmp_path, monkeypatch):
 def test_a_command_with_another_data_directory_refuses_every_call(project):
     code, out, err = graft_process("run", "nested_flows.py:everywhere", "--data", "../elsewhere", cwd=project)
     assert code == 0, err
-    assert json.loads(out) == dict.fromkeys(CALLS, "refused")
+    assert json.loads(out) == {"result": dict.fromkeys(CALLS, "refused")}
     assert not (project / ".graft").exists()
 
 
@@ -116,6 +115,7 @@ def test_every_call_works_in_the_store_of_its_run(project):
     assert graft.run("nested_flows.py:everywhere") == dict.fromkeys(CALLS, 7)
 
 
+@pytest.mark.release
 def test_the_default_store_is_recognized_by_the_run_and_not_by_its_id(project):
     os.symlink(".graft", "link")
     os.mkdir(".graft")
@@ -154,14 +154,14 @@ def deploy(target, data):
     assert code == 0, err
 
 
-@pytest.mark.parametrize("file", release_except(["nested_flows.py", "shared_flows.py"], in_ci=set()))
+@pytest.mark.release
+@pytest.mark.parametrize("file", ["nested_flows.py", "shared_flows.py"])
 def test_a_deployed_flow_refuses_every_call(served, file):
     deploy(f"{file}:everywhere", served)
     assert graft.run("everywhere", data=served) == dict.fromkeys(CALLS, "refused")
 
 
 @pytest.mark.release
-@pytest.mark.skipif(os.geteuid() == 0, reason="root can write to a read-only directory")
 def test_a_store_in_a_read_only_directory_does_not_suggest_private_hosts(served):
     deploy("shared_flows.py:unaffected", served)
     with pytest.raises(graft.RunFailed, match="StoreReadOnly") as failure:
