@@ -12,10 +12,20 @@ import pytest
 
 import graft
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
+from graft.sdk.arguments import resolve_location
+from graft.sdk.calls import call
+from graft.sdk.waiters import BLOCKING, complete
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
-everywhere = pytest.mark.parametrize("addressed", release_except(["directory", "server", "app"], {0}), indirect=True)
+everywhere = pytest.mark.parametrize(
+    "addressed", release_except(["directory", "server", "app"], in_ci={0}), indirect=True
+)
+
+
+def is_interrupted(run):
+    """Return whether a run is interrupted, which its status does not show while it waits for a signal."""
+    return complete(call(BLOCKING, resolve_location(None, None, None), "summary", run.id)).is_interrupted
 
 
 def exists(alias):
@@ -27,7 +37,7 @@ def exists(alias):
 
 
 @pytest.mark.parametrize(
-    ("error", "match", "call"),
+    ("error", "match", "function"),
     [
         (UsageError, "mutually exclusive", lambda: graft.start("a.toml", id="a", alias="b")),
         (UsageError, "mutually exclusive", lambda: graft.get_run("a", alias="b")),
@@ -37,9 +47,9 @@ def exists(alias):
         (TypeError, "`id` or the `alias`", graft.get_run),
     ],
 )
-def test_a_run_needs_one_valid_name(error, match, call):
+def test_a_run_needs_one_valid_name(error, match, function):
     with pytest.raises(error, match=match):
-        call()
+        function()
 
 
 @pytest.mark.slow
@@ -77,12 +87,12 @@ def test_an_edited_flow_joins_and_resumes_an_interrupted_run(addressed):
     first = graft.start(target, {"machine": "a"}, alias="a")
     first.state()
     graft.shutdown()
-    assert first.status() == "interrupted"
+    assert is_interrupted(first)
 
     file = Path("addressed_flows.py")
     file.write_text(file.read_text().replace("version: int = 1", "version: int = 3, zone: str = 'north'"))
     assert graft.start(target, {"machine": "a"}, alias="a").id == first.id
-    assert first.status() != "interrupted"
+    assert not is_interrupted(first)
     first.signal("go", "old")
     assert first.result() == [1, "old"]
     assert graft.signal_with_start(target, "go", "new", alias="a", params={"machine": "a"}).result() == [3, "new"]
@@ -91,11 +101,11 @@ def test_an_edited_flow_joins_and_resumes_an_interrupted_run(addressed):
 @pytest.mark.release
 def test_neither_cancellation_nor_ctrl_c_cancels_a_run_with_an_alias(addressed):
     async def cancel_call():
-        call = asyncio.create_task(graft.arun(addressed.deploy, {"machine": "a"}, alias="a"))
+        waiting = asyncio.create_task(graft.arun(addressed.deploy, {"machine": "a"}, alias="a"))
         while not await asyncio.to_thread(exists, "a"):
-            assert not call.done()
-        call.cancel()
-        await asyncio.wait([call])
+            assert not waiting.done()
+        waiting.cancel()
+        await asyncio.wait([waiting])
 
     asyncio.run(cancel_call())
 
@@ -129,11 +139,11 @@ def test_a_signal_for_a_closed_run_starts_the_next_one(addressed):
     is_local = "GRAFT_SERVER" not in os.environ and not hasattr(addressed, "app")
     if is_local:
         graft.shutdown()
-        assert first.status() == "interrupted"
+        assert is_interrupted(first)
 
     with ThreadPoolExecutor(1) as pool:
         sending = pool.submit(send, 2)
-        until_sync(lambda: first.status() != "interrupted")
+        until_sync(lambda: not is_interrupted(first))
         first.signal("go")
         second = sending.result()
     second.signal("go")
