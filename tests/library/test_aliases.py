@@ -15,6 +15,7 @@ from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import call
 from graft.sdk.waiters import BLOCKING, complete
+from graft.storage import read_lock_owner
 from tests.support.matrices import release_except
 from tests.support.waiting import until_sync
 
@@ -167,22 +168,25 @@ def test_a_signal_to_an_alias_does_not_block_the_loop_of_an_app():
 
 
 @pytest.mark.parametrize(
-    ("addressed", "count"),
+    ("addressed", "count", "crash_at"),
     [
-        ("directory", 200),
-        pytest.param("server", 200, marks=pytest.mark.release),
-        pytest.param("app", 200, marks=pytest.mark.release),
-        pytest.param("directory", 10_000, marks=pytest.mark.release),
+        ("directory", 200, None),
+        pytest.param("directory", 200, 100, marks=pytest.mark.release),
+        pytest.param("server", 200, None, marks=pytest.mark.release),
+        pytest.param("app", 200, None, marks=pytest.mark.release),
+        pytest.param("directory", 10_000, None, marks=pytest.mark.release),
     ],
     indirect=["addressed"],
 )
-def test_a_collector_that_closes_and_drains_loses_no_signal_of_a_busy_sender(addressed, count):
+def test_a_collector_that_closes_and_drains_loses_no_signal_of_a_busy_sender(addressed, count, crash_at):
     senders = 8
     runs = {}
     accepted = {}
 
     async def send(items):
         for item in items:
+            if item == crash_at:
+                os.kill(read_lock_owner(Path(".graft/lock")).pid, signal.SIGKILL)
             run = await graft.asignal_with_start(addressed.collect, "item", item, alias="all", params={"size": 20})
             runs[run.id] = run
             accepted.setdefault(run.id, []).append(item)
