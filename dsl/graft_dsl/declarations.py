@@ -172,7 +172,7 @@ class FlowDecl:
     hosts: Literal["private", "shared"] | None = None  # None if not declared
     params: dict[str, ParamDecl] = field(factory=dict)
     secrets: dict[str, SecretDecl] = field(factory=dict)
-    pools: dict[str, DeclaredPool] = field(factory=dict)
+    pools: dict[str, DeclaredPool] = field(factory=dict)  # by their names in `uses`, which lack `SHARED_PREFIX`
     concurrency: dict[str, Any] | None = None
     state: dict[str, StateField] = field(factory=dict)
     hooks: dict[str, NodeDecl] = field(factory=dict)  # by event

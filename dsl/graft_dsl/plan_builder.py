@@ -16,7 +16,7 @@ from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache
-from graft_dsl.checks.resources import build_concurrency, build_priority
+from graft_dsl.checks.resources import build_concurrency, build_priority, build_uses
 from graft_dsl.declarations import MISSING, BlockDecl, FlowDecl, NodeDecl, ParamDecl
 from graft_dsl.kinds import KINDS
 from graft_dsl.kinds.commands import EMPTY, tree
@@ -36,14 +36,14 @@ def build_plan(flows: list[FlowDecl]) -> Plan:
         version=root.version,
         doc=root.doc,
         labels=root.labels,
-        hooks=tuple(_node(hook, numbers) for _, hook in sorted(root.hooks.items())),
+        hooks=tuple(_node(root, hook, numbers) for _, hook in sorted(root.hooks.items())),
         hosts=root.host_sharing,
     )
 
 
 def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path) -> Block:
-    nodes = tuple([_node(node, numbers) for node in block.nodes.values()])
-    finals = tuple([_node(node, numbers) for node in block.finals.values()])
+    nodes = tuple([_node(flow, node, numbers) for node in block.nodes.values()])
+    finals = tuple([_node(flow, node, numbers) for node in block.finals.values()])
     if block.owner is not None:
         return Block("group", block.name, nodes, finals)
     built = Block(
@@ -63,7 +63,7 @@ def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path
     if not (validators := {name: param.validator for name, param in flow.params.items() if param.validator}):
         return built
     # If every function is restricted to some machines, the flow's module may be importable only there.
-    functions = [_node(node, numbers) for node in flow.nodes() if node.kind == "python"]
+    functions = [_node(flow, node, numbers) for node in flow.nodes() if node.kind == "python"]
     is_restricted = functions and all(node.runs_on or node.executor for node in functions)
     return add_validators(built, validators, functions[0] if is_restricted else None)
 
@@ -79,17 +79,19 @@ def _param(param: ParamDecl) -> Any:
     return param.record(default)
 
 
-def _node(node: NodeDecl, numbers: dict[int, int]) -> Node:
+def _node(flow: FlowDecl, node: NodeDecl, numbers: dict[int, int]) -> Node:
     if node.keys.get("async_flow"):  # `[defaults]` are for its steps
         action = PythonAction(node.keys["python"], tree(node.keys.get("with")) or EMPTY, role="flow")
         return Node(node.name, action, retry=Retry(attempts=1), runs_on=_pairs(node.keys.get("runs_on", {})))
-    fields: dict[str, Any] = {key: _node(attached, numbers) for key, attached in node.attached.items()}
+    fields: dict[str, Any] = {key: _node(flow, attached, numbers) for key, attached in node.attached.items()}
     if node.of is None:
         fields["needs"] = tuple(node.needs)
     elif "runs_on" in node.of.keys:
         fields["runs_on"] = _pairs(node.of.keys["runs_on"])
     if "for_each" in node.keys:
         fields["for_each"] = _for_each(node)
+    if "uses" in node.keys:
+        fields["uses"] = build_uses(flow, node.keys["uses"])
     for key, value in node.keys.items():
         if key in _FIELDS:
             name, convert = _FIELDS[key]
@@ -137,7 +139,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     **{key: (key, None) for key in ("join", "on_failure", "ends", "returns", "doc", "effect", "expands")},
     "trust_check": ("trust_check", None),
     **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat")},
-    **{key: (key, _pairs) for key in ("labels", "runs_on", "uses")},
+    **{key: (key, _pairs) for key in ("labels", "runs_on")},
     "executor": ("executor", lambda name: "" if name in LOCAL_EXECUTORS else name),
     "executor_options": ("executor_options", _executor_options),
     "when": ("when", tree),

@@ -58,7 +58,7 @@ class StepTimedOut(StepFailed, TimeoutError):
 
 
 class Rejected(StepFailed):
-    """An approval that an async flow awaited was rejected."""
+    """An approval that an async flow awaited was rejected, or a call was rejected by a `concurrency` limit."""
 
 
 class FlowError(GraftError):

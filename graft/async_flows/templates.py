@@ -23,7 +23,7 @@ from graft.async_flows.interaction import receive
 from graft.async_flows.specs import UNDO_PREFIX, BuiltIn, PeerCall, StepSpec, fingerprint
 from graft.errors import InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
-from graft.plan import Block, Node, Plan, Tree, encode
+from graft.plan import Block, Node, Plan, Tree, decode, encode
 from graft.plan.actions import FlowAction, PythonAction, WaitAction
 from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.signature import Signature
@@ -125,6 +125,30 @@ def version_of(target: object) -> Hashable:
     if not callable(function):
         return None
     return sent_as.get(function, target)
+
+
+@functools.lru_cache(maxsize=MAX_CACHED)
+def concurrency_warnings(template: bytes, *, covers_calls: bool) -> tuple[str, ...]:
+    """Return a warning for each flow in a template whose `concurrency` will not apply.
+
+    `covers_calls` is False in a cluster that cannot yet make a call wait for the key of its flow.
+    """
+    plan = decode(template)
+    warnings = []
+    for block in plan.blocks:
+        for node in (*block.nodes, *block.finals):
+            if not isinstance(node.action, FlowAction) or node.concurrency is not None:
+                continue
+            flow = plan.blocks[node.action.block]
+            if flow.concurrency is None:
+                continue
+            subject = f"the `concurrency` of `{flow.name}`"
+            if block is not plan.root:
+                warnings.append(f"{subject} has no effect in the DAG `{block.name}`: call it from an async flow")
+            elif not covers_calls:
+                remedy = "upgrade every member, and run `graft member finalize-upgrade`"
+                warnings.append(f"{subject} applies to calls only from cluster version 13 on: {remedy}")
+    return tuple(warnings)
 
 
 def _empty() -> None:

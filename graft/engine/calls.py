@@ -57,7 +57,7 @@ from graft.engine.records import (
     template_key,
     value_key,
 )
-from graft.engine.scheduler import pools
+from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.actions import PeerAction, WaitAction
@@ -283,12 +283,13 @@ def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None
 
 
 def _add_template(s: State, scope: Scope, journal: Journal, digest: int, data: bytes) -> None:
-    """Store a template, and declare those of its pools that do not exist yet."""
+    """Store a template, and declare its shared pools and those of its other pools that do not exist yet."""
     graph = template_graph(data)
     journal.templates[digest] = graph
     s.write("values", template_key(scope.run, digest), data)
     new_pools = [(name, pool) for name, pool in pools.declared(graph).items() if name not in s.pools]
     pools.declare(s, new_pools)
+    shared_pools.declare(s, s.run_of(scope), shared_pools.declared(graph))
 
 
 def _has_attempts(s: State, scope: Scope) -> bool:

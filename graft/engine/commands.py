@@ -54,6 +54,8 @@ A retry keeps the calls that succeeded after the failure. A suspect async run wa
 A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
 The function of an async flow keeps its warning as the reason of its success. A converted message is recorded.
 The answers of `graft.patched` are recorded. A run counts the changes to the outcomes of its requests.
+A call from an async flow acquires the concurrency key of the flow that it calls. A retry reopens a call only if its
+keys are free. Flows can share pools.
 """
 
 FAIR_RULES: Final = 3
@@ -115,6 +117,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
         done, again               error, if the loop has no iterations left
 
     For a loop, `number` is the iteration count. `priority` and the concurrency `key` apply to steps that proceed.
+    `flow_key` is set if an async flow calls a flow that has `concurrency`, and only from `RULES` 10 on.
     """
 
     scope: int
@@ -127,6 +130,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     reused: tuple[tuple[int, bytes], ...] = ()
     priority: int = 0
     key: str = ""
+    flow_key: str | None = None
 
 
 class FirstSignal(NamedTuple):

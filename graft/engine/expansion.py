@@ -15,7 +15,7 @@ from graft.engine.additions import check_limits, count_nodes
 from graft.engine.commands import AttemptSettled
 from graft.engine.graph import PlanGraph
 from graft.engine.records import ADDED, NONE, PARAMS, Scope, Step
-from graft.engine.scheduler import pools
+from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
 from graft.plan.added_nodes import GROUP
 
@@ -38,6 +38,7 @@ def start_added(s: State, item: tuple[Step, AttemptSettled, PlanGraph]) -> None:
     scope.params = s.write_value(scope.run, scope.no, NONE, PARAMS, command.value)
     retain_plan(s, scope, graph)
     pools.declare(s, [pool for pool in pools.declared(graph).items() if pool[0] not in s.pools])
+    shared_pools.declare(s, run, shared_pools.declared(graph))
     s.agenda.append((steps.FILL, scope))
 
 

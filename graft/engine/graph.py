@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 from attrs import evolve, field, frozen
 
 from graft.engine.records import NONE, Binding, Member, Rules, Scope, Spread
-from graft.namespaces import qualify
+from graft.namespaces import namespace_of, qualify
 from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
 from graft.plan.apps import APP_SLOT
@@ -16,7 +16,7 @@ from graft.plan.calls import is_async
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
 from graft.plan.placement import anchor_names
-from graft.plan.pools import CLUSTER_PREFIX, key_text
+from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX, has_prefix, key_text
 from graft.plan.quantities import Amounts
 from graft.plan.undo_blocks import undo_block, undoable
 
@@ -55,7 +55,7 @@ class Requirements(NamedTuple):
 
 
 Uses = tuple[tuple[str, int], ...]
-"""The units that an attempt holds, by full pool name: `FLOW/NAME` or `cluster.NAME`."""
+"""The units that an attempt holds, by full pool name: `FLOW/NAME`, `shared.NAME` or `cluster.NAME`."""
 
 
 class QueueLine(NamedTuple):
@@ -188,8 +188,12 @@ def _paths(plan: Plan) -> list[tuple[str, ...]]:
 
 
 def pool_name(flow: str, name: str) -> str:
-    """Return a pool's full name. Pools are private to their flow unless they belong to the cluster."""
-    return name if name.startswith(CLUSTER_PREFIX) and "/" not in name else f"{flow}/{name}"
+    """Return a pool's full name. Pools are private to their flow unless they are shared or cluster-wide."""
+    if has_prefix(name, CLUSTER_PREFIX):
+        return name
+    if has_prefix(name, SHARED_PREFIX):
+        return qualify(namespace_of(flow), name)
+    return f"{flow}/{name}"
 
 
 def _line(node: Node, flow: str) -> QueueLine:

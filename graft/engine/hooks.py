@@ -19,7 +19,7 @@ import msgspec
 from graft.engine import scopes, suspects
 from graft.engine.commands import ReportAnomalies
 from graft.engine.records import NONE, Run, Step, anomaly_key, unassessed_key
-from graft.engine.scheduler import admission
+from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import Section, State
 from graft.ids import hook_id
 from graft.plan import ErrorRecord, encode
@@ -47,6 +47,7 @@ def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -
     caller.hooks += 1
     run = admission.add(s, hook_id(caller.id, caller.hooks), graph, caller.base)
     run.caller = caller.no
+    shared_pools.declare(s, run, caller.shared_pools)
     # A hook starts on its caller's release, so it has not tried those that were offered since the caller joined that.
     run.moved = caller.moved
     run.may_repeat = suspects.is_suspect(s, caller)

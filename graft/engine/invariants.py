@@ -15,15 +15,17 @@ from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.operations import answers, key_choice, releases
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step, attempt_marker
-from graft.engine.scheduler.concurrency import limit_of
+from graft.engine.scheduler.concurrency import is_held_by_caller, limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.placement import choose, pick
-from graft.engine.scheduler.pool_ledger import wait_ms
-from graft.engine.scheduler.pools import has_capacity
+from graft.engine.scheduler.pool_ledger import DeclarationIndex, wait_ms
+from graft.engine.scheduler.pools import has_capacity, is_as_declared
+from graft.engine.scheduler.shared_pools import strictest
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
+from graft.namespaces import namespace_of
 from graft.plan.apps import release_key, release_of, split_slot_kind
 from graft.statuses import BETWEEN_ITERATIONS, FINAL, SIGNAL
 
@@ -174,6 +176,18 @@ def pool_usage_matches_attempts(s: State) -> None:
             assert (s.refill_at, *REFILL_TIMER) in s.timers, f"{name} has no timer"
 
 
+def shared_pools_obey_every_run(s: State) -> None:
+    """Check that a shared pool is as strict as each unfinished run has declared, and no stricter than all of them."""
+    expected = DeclarationIndex()
+    for run in s.live_runs():
+        expected.add(run)
+        declared = {declaration.pool for declaration in run.shared_pools}
+        assert {namespace_of(name) for name in declared} <= {namespace_of(run.name)}, f"{run} has a foreign pool"
+    assert expected.runs == s.pool_declarations.runs, "index of shared pools"
+    for name in expected.runs:
+        assert is_as_declared(s.pools.get(name), strictest(name, expected.of(name))), f"{name} has other limits"
+
+
 def concurrency_keys_match_records(s: State) -> None:
     """Check that concurrency keys respect their limits and have no waiters below the limit."""
     holders: dict[str, set[Owner]] = {}
@@ -185,6 +199,11 @@ def concurrency_keys_match_records(s: State) -> None:
             waiting.setdefault(run.waits_for, set()).add(run_owner(run.no))
         assert run.status != "queued" or not s.steps_of_run(run.no), f"{run} is queued but has steps"
     for key, step in s.steps.items():
+        if step.node_key and step.status not in FINAL:
+            holders.setdefault(step.node_key, set()).add(key)
+        if step.is_flow_key and step.status not in FINAL:
+            assert step.holds_key or step.status == "queued", f"{step} proceeds without the key of its flow"
+            assert not is_held_by_caller(s, step, step.concurrency_key), f"{step} competes with its own caller"
         if step.holds_key:
             holders.setdefault(step.concurrency_key, set()).add(key)
         elif step.concurrency_key and step.status == "queued" and not s.runs[step.run].paused:
@@ -459,6 +478,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     queue_matches_records,
     no_slot_idles,
     pool_usage_matches_attempts,
+    shared_pools_obey_every_run,
     concurrency_keys_match_records,
     flows_count_their_runs,
     hook_index_matches_records,

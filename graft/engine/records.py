@@ -250,6 +250,16 @@ class ClosedSignal(NamedTuple):
     ordinal: int
 
 
+class PoolDeclaration(NamedTuple):
+    """The limits that a flow has declared for a shared pool. Both names include their namespace."""
+
+    pool: str
+    flow: str
+    limit: int
+    count: int
+    per_ms: int
+
+
 class Run(Record):
     """One execution of a plan. Invariant: `status` is final exactly when the root scope has ended."""
 
@@ -312,6 +322,7 @@ class Run(Record):
     origin: int = 0  # the outermost run from which it descends by such starts, or 0
     closed_signals: tuple[ClosedSignal, ...] = ()
     replies: int = 0  # increases whenever the outcome of a request may have changed
+    shared_pools: tuple[PoolDeclaration, ...] = ()  # see `graft.engine.scheduler.shared_pools`
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -542,9 +553,16 @@ class Step(Record):
     release: str = ""  # in an app's run: the release that its latest attempt started on
     awaits_claim: bool = False  # its `once` attempt cannot have started yet (`graft.engine.uncertainty`)
     peer: Peer | None = None
+    is_flow_key: bool = False  # of a call: `concurrency_key` is that of the flow that it calls
+    node_key: str = ""  # with `is_flow_key`: the key of its node, which it has acquired first and holds until it ends
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """The concurrency keys that the step needs, in acquisition order."""
+        return tuple(key for key in (self.node_key, self.concurrency_key) if key)
 
     @property
     def is_plain(self) -> bool:
@@ -697,7 +715,7 @@ class Meta(Record):
 
 
 class Pool(NamedRecord):
-    """A resource pool named `FLOW/NAME` or `cluster.NAME`.
+    """A resource pool named `FLOW/NAME`, `shared.NAME` or `cluster.NAME`.
 
     Its rate limit is a token bucket, and `debt` is the bucket's deficit at engine time `at`. To keep the arithmetic
     exact, one token is `per_ms` units, and `count` units refill per millisecond.

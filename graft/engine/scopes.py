@@ -83,7 +83,7 @@ from graft.engine.records import (
 )
 from graft.engine.registries import triggers
 from graft.engine.retries import find_catch
-from graft.engine.scheduler import concurrency, fairness, ranking
+from graft.engine.scheduler import concurrency, fairness, ranking, shared_pools
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
@@ -649,6 +649,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     for key in run.keys:
         s.keys.leave(key, run_owner(run.no))
     fairness.leave(s, run)
+    shared_pools.leave(s, run)
     s.write("live", run_key(run.no), None)
     s.known_ids[id_key(run.id)] = run.no
     s.effects.append(RunEnded(run.no, run.id, run.status))
@@ -735,6 +736,7 @@ _AGENDA: Final[dict[str, Callable[[State, Any], None]]] = {
     steps.UNDO: undo.start_step,
     steps.CHECK: uncertainty.start_check,
     steps.ACQUIRE_KEY: concurrency.acquire,
+    steps.ACQUIRE_FLOW_KEY: concurrency.acquire_flow_key,
     steps.WAIT: answers.start_wait,
     steps.OFFER: answers.offer,
     steps.EXPIRE: answers.expire,

@@ -59,7 +59,7 @@ from graft.engine.records import (
 from graft.engine.scheduler.concurrency_keys import KeyIndex, run_owner
 from graft.engine.scheduler.fair_queue import FairQueue, Rank
 from graft.engine.scheduler.placement import Placement
-from graft.engine.scheduler.pool_ledger import PoolLedger, wait_ms
+from graft.engine.scheduler.pool_ledger import DeclarationIndex, PoolLedger, wait_ms
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
 from graft.ids import ScopeKey, StepKey
@@ -186,6 +186,7 @@ class State:
         self.zones: dict[str, str] = {}  # by member
         self.ledger = SlotLedger()
         self.pool_ledger = PoolLedger()
+        self.pool_declarations = DeclarationIndex()
         self.has_type_limits = False
         self.keys = KeyIndex()
         self.listeners = Listeners(self._is_waiting)
@@ -203,6 +204,7 @@ class State:
         self.effects: list[Effect] = []
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
         self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`Peer.is_owned`)
+        self.superseded_runs: list[tuple[Run, str]] = []  # those to cancel for a call that needs their key, and why
         self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
         self._journal: list[tuple[Record, tuple[Any, ...] | None]] = []
         self._journals_before: dict[ScopeKey, Callable[[], Journal] | None] = {}  # each rebuilds one for a rollback
@@ -584,7 +586,7 @@ class State:
         self._latest.clear()
         self._ids_before.clear()
         self.effects = []
-        self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls)
+        self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls), len(self.superseded_runs)
 
     def commit(self) -> list[Effect]:
         """Commit this section's changes and return its effects."""
@@ -618,8 +620,9 @@ class State:
             self.known_ids.pop(key)
             if previous is not None:
                 self.known_ids[key] = previous
-        written, self.hash, called, cancelled = self._mark
+        written, self.hash, called, cancelled, superseded = self._mark
         del self.writes[written:], self.calls[called:], self.cancelled_calls[cancelled:]
+        del self.superseded_runs[superseded:]
         self.agenda.clear()
         self.reindex()
         if not self.queue.is_empty():
@@ -701,6 +704,7 @@ class State:
     def reindex(self) -> None:
         self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement(self.scopes)
         self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(), 0
+        self.pool_declarations = DeclarationIndex()
         self.listeners = Listeners(self._is_waiting)
         self.has_type_limits = has_type_pools(self.pools)
         self.use_config()
@@ -716,7 +720,7 @@ class State:
             if scope.deadline and scope.status != "ended":
                 self.set_timer(scope.deadline, scope.run, scope.no, NONE)
         for run in self.runs.values():
-            if run.keys and run.status not in FINAL:
+            if run.status not in FINAL:
                 self._reindex_run(run)
             self.index_run(run)
         for step in self.steps.values():
@@ -728,6 +732,7 @@ class State:
         self.set_refill_timer()
 
     def _reindex_run(self, run: Run) -> None:
+        self.pool_declarations.add(run)
         for key in run.keys_held:
             self.keys.hold(key, run_owner(run.no))
         if run.status == "queued" and not run.paused:
@@ -752,6 +757,8 @@ class State:
             self.pool_ledger.take(line.uses, key)
         if step.holds_key:
             self.keys.hold(step.concurrency_key, key)
+        if step.node_key:
+            self.keys.hold(step.node_key, key)
         if step.reserved_member:
             self.ledger.machines.reserved[step.reserved_member] = key
         if step.status == "queued":

@@ -126,6 +126,7 @@ FILL: Final = "fill"  # create the steps of a scope
 UNDO: Final = "undo"  # start a step of an undo scope
 CHECK: Final = "check"  # check an uncertain step
 ACQUIRE_KEY: Final = "acquire_key"  # acquire a concurrency key
+ACQUIRE_FLOW_KEY: Final = "acquire_flow_key"  # acquire the concurrency key of the flow that a step calls
 CANCEL: Final = "cancel"  # cancel a step
 WAIT: Final = "wait"  # wait for an approval or a signal
 EXPAND: Final = "expand"  # run added nodes
@@ -298,6 +299,8 @@ def launch(s: State, step: Step, node: Node, decision: Decision | None) -> None:
             s.agenda.append((EXPAND_AGAIN, step))
         else:
             enqueue(s, step)
+    elif decision is not None and decision.flow_key is not None and not step.is_flow_key:
+        s.agenda.append((ACQUIRE_FLOW_KEY, (step, decision)))
     else:
         s.agenda.append((OPEN, (step, decision)))
 
@@ -752,6 +755,8 @@ def end(
     if step.holds_key:
         s.keys.leave(step.concurrency_key, key_of(step))
         step.holds_key = False
+    if step.node_key:
+        s.keys.leave(step.node_key, key_of(step))
     if step.peer is not None:
         s.index_peer(step, is_live=False)
         if step.peer.is_owned and status in ("cancelled", "timed_out"):

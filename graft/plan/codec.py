@@ -24,7 +24,7 @@ from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
 from graft.plan.params import Param
-from graft.plan.pools import Concurrency, DeclaredPool
+from graft.plan.pools import SHARED_POOLS_SINCE, Concurrency, DeclaredPool
 from graft.plan.records import Block, Cache, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
 from graft.plan.state import StateField
 from graft.plan.validators import VALIDATORS_SINCE, has_validators
@@ -80,6 +80,9 @@ ANOMALY_MARKER: Final = "anomaly_hook"
 VALIDATORS_MARKER: Final = "validators"
 """A key that makes older releases reject a plan with validators, whose results they would ignore."""
 
+SHARED_POOLS_MARKER: Final = "shared_pools"
+"""A key that makes older releases reject a plan with shared pools, of which they would give each flow its own."""
+
 INNER = ("check", "undo")
 """The fields of a node that hold another node."""
 
@@ -103,6 +106,7 @@ def encode_for_client(plan: Plan) -> bytes:
     """
     document = _plan_document(plan)
     document.pop(VALIDATORS_MARKER, None)
+    document.pop(SHARED_POOLS_MARKER, None)
     optional = {"hosts": document.pop("hosts")} if "hosts" in document else {}
     if any(isinstance(node.action, PeerAction) for node in plan.root.nodes):
         optional["full_plan"] = document
@@ -167,6 +171,8 @@ def needed_version(plan: Plan) -> int:
         least = max(least, ANOMALY_SINCE)
     if has_validators(plan):
         least = max(least, VALIDATORS_SINCE)
+    if _has_shared_pools(plan):
+        least = max(least, SHARED_POOLS_SINCE)
     return max(*map(_version_of, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
 
@@ -177,6 +183,10 @@ def has_python_operations(plan: Plan) -> bool:
 
 def _has_anomaly_hook(plan: Plan) -> bool:
     return any(hook.name == ANOMALY_EVENT for hook in plan.hooks)
+
+
+def _has_shared_pools(plan: Plan) -> bool:
+    return any(pool.is_shared for block in plan.blocks for pool in block.resources)
 
 
 def _version_of(node: Node) -> int:
@@ -216,6 +226,7 @@ def _plan_document(plan: Plan) -> dict[str, Any]:
     hooks = {"hooks": [_node_document(node) for node in plan.hooks]} if plan.hooks else {}
     marker = {ANOMALY_MARKER: True} if _has_anomaly_hook(plan) else {}
     marker |= {VALIDATORS_MARKER: True} if has_validators(plan) else {}
+    marker |= {SHARED_POOLS_MARKER: True} if _has_shared_pools(plan) else {}
     return _stored_fields(plan) | hooks | marker | {"blocks": [_block_document(block) for block in plan.blocks]}
 
 
@@ -316,6 +327,7 @@ def frozen(value: Any) -> Any:
 def _plan(document: dict[str, Any]) -> Plan:
     document.pop(ANOMALY_MARKER, None)
     document.pop(VALIDATORS_MARKER, None)
+    document.pop(SHARED_POOLS_MARKER, None)
     blocks, hooks = tuple(map(_block, document["blocks"])), tuple(map(_node, document.get("hooks", ())))
     plan: Plan = _make(Plan, document, blocks=blocks, hooks=hooks)
     if not plan.blocks or plan.root.kind != "flow":

@@ -15,6 +15,12 @@ from graft.plan.trees import Tree
 CLUSTER_PREFIX = "cluster."
 """The name prefix of cluster-wide pools."""
 
+SHARED_PREFIX = "shared."
+"""The prefix with which a plan names a pool that the flows of a namespace share. A flow's source cannot contain it."""
+
+SHARED_POOLS_SINCE = 13
+"""The cluster version that introduced shared pools."""
+
 WhenFull = Literal["queue", "reject", "cancel_running"]
 
 RATE_UNITS: dict[str, int] = {unit: DURATION_UNITS[unit] for unit in ("s", "m", "h", "d")}
@@ -36,6 +42,10 @@ class DeclaredPool:
     count: int = 0
     per_ms: int = 0
 
+    @property
+    def is_shared(self) -> bool:
+        return has_prefix(self.name, SHARED_PREFIX)
+
 
 @frozen
 class Concurrency:
@@ -48,6 +58,11 @@ class Concurrency:
     limit: int = 1
     when_full: WhenFull = "queue"
     max_queue: int | None = None
+
+
+def has_prefix(name: str, prefix: str) -> bool:
+    """Return whether a pool's name has a scope's prefix, and is not that of a flow with a name such as `cluster.x`."""
+    return name.startswith(prefix) and "/" not in name
 
 
 def parse_rate(text: str) -> tuple[int, int]:

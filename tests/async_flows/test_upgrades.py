@@ -343,3 +343,24 @@ async def test_an_older_cluster_refuses_an_async_flow(project, tmp_path, steady_
         for member in "ac":
             with pytest.raises(Rejected, match="requires cluster version 12, but the cluster is at version 11"):
                 await cluster[member].member.runs.start_run(Start(plan, {}, base=project.directory))
+
+
+KEYED = """
+    @flow(concurrency={"limit": 1})
+    async def keyed(x: int):
+        await signal(f"go{x}")
+        return await price(%d * x)
+"""
+
+
+async def test_calls_keep_their_key_and_their_turn_across_an_upgrade(local, project):
+    body = "return await keyed.map([1, 2])"
+    await project.start(local, body, rest=KEYED % 1)
+    await local.reach("keyed/go1")
+    await local.reach("keyed-2", "queued")
+    await project.upgrade(local, body, rest=KEYED % 10)
+    assert "held by keyed" in local.steps()["keyed-2"].reason
+    for name in ("go2", "go1"):
+        await local.runs.signal("r", name)
+    assert await local.result() == [20, 40]
+    assert project.calls == ["price 10", "price 20"]

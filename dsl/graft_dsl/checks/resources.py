@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from graft.plan import Concurrency, DeclaredPool
-from graft.plan.pools import CLUSTER_PREFIX
+from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX
 from graft.plan.quantities import CPU, MEMORY
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
@@ -40,12 +40,12 @@ def read_pools(values: ValueReader, flow: FlowDecl, value: Any) -> None:
         if read is INVALID:
             flow.pools[name] = DeclaredPool(name, 0, 0, 0)  # avoid follow-up errors in `uses`
             continue
-        if not entry:
-            values.report.error(
-                "GR019", f"the pool {quoted(name)} has no `limit` or `rate`", at, suggestion=f"{name} = 2"
-            )
+        if not entry or (isinstance(entry, dict) and entry.keys() == {"shared"}):
+            suggestion = "add `limit = 2`: each flow that shares a pool states its limits" if entry else f"{name} = 2"
+            values.report.error("GR019", f"the pool {quoted(name)} has no `limit` or `rate`", at, suggestion=suggestion)
         count, per_ms = read.get("rate", (0, 0))
-        flow.pools[name] = DeclaredPool(name, read.get("limit", 0), count, per_ms)
+        planned_name = SHARED_PREFIX + name if read.get("shared") else name
+        flow.pools[name] = DeclaredPool(planned_name, read.get("limit", 0), count, per_ms)
 
 
 def _is_cluster_table(name: str, value: Any) -> bool:
@@ -91,9 +91,9 @@ def check_node_resources(flow: FlowDecl, typing: ExpressionTyper, block: BlockDe
     if node.flow is not None and node.flow.concurrency is not None and "concurrency" not in node.keys:
         flow.report.warning(
             "GR212",
-            f"the `[concurrency]` of {quoted(node.flow.name)} has no effect in a sub-flow",
+            f"the `[concurrency]` of {quoted(node.flow.name)} has no effect in a sub-flow of a DAG",
             (*node.at, "flow"),
-            suggestion="set `concurrency` on this node",
+            suggestion="call it from an async flow, or set `concurrency` on this node to limit only this node's steps",
         )
     if node.flow is not None and node.flow.hooks:
         flow.report.warning(
@@ -142,6 +142,9 @@ def _check_use(flow: FlowDecl, node: NodeDecl, name: str, count: int) -> None:
     if pool is None:
         guess = flow.report.closest(name, flow.pools)
         hint = f"did you mean `{guess}`?" if guess else f"declare `{name} = {max(2, count)}` in `[resources]`"
+        if name.startswith(SHARED_PREFIX):
+            plain = name.removeprefix(SHARED_PREFIX)
+            hint = f"use it as `{plain}`, and declare that pool with `shared = true`"
         if name in (CPU, MEMORY):
             hint = f"{name} is a machine resource: use `resources` instead of `uses`"
         flow.report.error(
@@ -195,6 +198,12 @@ def _check_concurrency(
 
 def build_concurrency(options: dict[str, Any] | None) -> Concurrency | None:
     return None if options is None else Concurrency(**{**options, "key": tree(options.get("key"))})
+
+
+def build_uses(flow: FlowDecl, uses: dict[str, int]) -> tuple[tuple[str, int], ...]:
+    """Return a node's units by the names that its pools have in the plan."""
+    names = {name: pool.name for name, pool in flow.pools.items()}
+    return tuple(sorted((names.get(name, name), count) for name, count in uses.items()))
 
 
 def build_priority(priority: Expr) -> Any:

@@ -124,6 +124,9 @@ POOL = Fields(
     {
         "limit": KeySpec(Integer(1), "the maximum number of units in use at once"),
         "rate": KeySpec(Rate(), "a rate limit on the units acquired by starting attempts"),
+        "shared": KeySpec(
+            Bool(), "share the pool with every flow of the namespace that does so too; the strictest limits apply"
+        ),
     },
     shorthand="limit",
     example='{ limit = 4, rate = "50/s" }',

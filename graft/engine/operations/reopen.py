@@ -6,6 +6,8 @@ contain such reruns are reopened. A `once` step never reruns automatically; it b
 
 from __future__ import annotations
 
+from collections import Counter
+
 from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
@@ -16,8 +18,8 @@ from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.operations.rewind import ending_position, is_cleanup, later_results, rewind
 from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
 from graft.engine.registries import aliases
-from graft.engine.scheduler import admission, affinity, fairness
-from graft.engine.scheduler.concurrency import limit_of
+from graft.engine.scheduler import admission, affinity, fairness, shared_pools
+from graft.engine.scheduler.concurrency import reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL, REOPENED
@@ -32,7 +34,7 @@ def retry(s: State, command: RetryRun) -> str | None:
     if run.status == "succeeded" and command.ordinal == NONE:
         return "the run succeeded: name a step to run again from"
     from_step = None if command.ordinal == NONE else (command.scope, command.ordinal)
-    if conflict := check_from_step(s, run, from_step) or admission.check_reopen(s, run):
+    if conflict := check_from_step(s, run, from_step) or admission.check_reopen(s, run, from_step):
         return conflict
     undo.save_inputs(s, run.no, command.undo_inputs)
     next_generation(s, run, command.note or REOPENED, from_step)
@@ -79,6 +81,7 @@ def next_generation(
     s.move_run(run, "reopen", note)
     s.write("live", run_key(run.no), b"")
     fairness.join(s, run)
+    shared_pools.join(s, run)
     aliases.take(s, run)
     run.schedule_lock = run.schedule_lock and "has"
     for key in run.keys:
@@ -199,12 +202,13 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
     history = calls.history_of(scope)
     is_from_start = any(not scope.is_call(ordinal) for ordinal in named)
     failed_at = 1 if is_from_start else history.failed_at
+    reserved_keys = Counter[str]()
     plan = rewind(
         journal,
         made,
         failed_at,
         invalid,
-        lambda step: step.ordinal not in forced and _can_reopen(s, step, rerun),
+        lambda step: step.ordinal not in forced and _can_reopen_call(s, step, rerun, reserved_keys),
         s.meta.clock,
     )
     remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
@@ -257,10 +261,7 @@ def _has_to_wait(s: State, scope: Scope, step: Step) -> bool:
     if s.meta.rules < 3:
         return False
     is_full = scope.kind == "map" and 0 < scope.slots <= scope.open
-    return is_full or (
-        bool(step.concurrency_key)
-        and s.keys.held(step.concurrency_key) >= limit_of(s, step.concurrency_key, steps.key_of(step))
-    )
+    return is_full or not reserve_keys(s, step, Counter())
 
 
 def _select_reruns(s: State, scope: Scope, children: dict[int, Step], rerun: RerunSet) -> tuple[set[int], set[int]]:
@@ -291,6 +292,11 @@ def _can_reopen(s: State, step: Step, rerun: RerunSet) -> bool:
     if child.retained_bound and all(inner.earlier for inner in rerun.steps_in(child)):
         return False  # it was not opened in its generation
     return s.graph_of(child).role == "body"
+
+
+def _can_reopen_call(s: State, step: Step, rerun: RerunSet, reserved_keys: Counter[str]) -> bool:
+    """Return whether a call can continue. If earlier calls need its key, the flow makes it again, and it waits."""
+    return _can_reopen(s, step, rerun) and (s.meta.rules < 10 or reserve_keys(s, step, reserved_keys))
 
 
 def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False) -> bool:
@@ -335,9 +341,9 @@ def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     scopes.set_tolerated(s, step, is_tolerated=False)
     if s.meta.rules >= 7:
         step.neutral = False  # the race that it lost is run again
-    if step.concurrency_key:
-        step.holds_key = True
-        s.keys.hold(step.concurrency_key, steps.key_of(step))
+    step.holds_key = bool(step.concurrency_key)
+    for key in step.keys:
+        s.keys.hold(key, steps.key_of(step))
     step.ok = step.bad = step.skipped = step.afters = step.catches = 0
     s.children[scope.run, scope.no][step.ordinal] = None
     scope.open += 1

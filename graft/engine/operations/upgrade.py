@@ -22,7 +22,7 @@ from graft.engine.operations import answers, pause_start, reopen
 from graft.engine.operations import pause as pausing
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
-from graft.engine.scheduler import admission
+from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.statuses import FINAL, MANUAL, UPGRADED
@@ -44,7 +44,7 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     if rejection := reopen.check_from_step(s, run, command.from_step):
         return rejection
     if run.status in FINAL:
-        if conflict := admission.check_reopen(s, run):
+        if conflict := admission.check_reopen(s, run, command.from_step):
             return conflict
         answers.drop_early(s, run, analysis.invalidates)
         _install_plan(s, run, command)
@@ -188,6 +188,7 @@ def _install_plan(s: State, run: Run, command: UpgradeRun) -> None:
     s.meta.next_run += 1  # invalidate any `DropPlans` in flight
     s.edit(run)
     run.previous_plans, run.plan, run.base = (*run.previous_plans, run.plan), command.plan, command.base or run.base
+    shared_pools.declare(s, run, shared_pools.declared(s.plans[run.plan]))
     undo.save_inputs(s, run.no, command.undo_inputs)
     root = s.scopes[run.no, 0]
     s.edit(root)

@@ -7,16 +7,17 @@ A `queued` run has a root scope and params but no steps, so it has no deadline a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
-from graft.engine import scopes
+from graft.engine import scopes, steps
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
-from graft.engine.records import NONE, Run, id_key, run_key, schedule_key
+from graft.engine.records import NONE, Run, Step, id_key, run_key, schedule_key
 from graft.engine.registries import aliases, quotas
-from graft.engine.scheduler import concurrency, fairness
+from graft.engine.scheduler import concurrency, fairness, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
-from graft.engine.scheduler.concurrency_keys import Owner, run_owner
+from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
@@ -42,6 +43,7 @@ def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
     s.claim_id(id_key(id), run.no)
     s.write("live", run_key(run.no), b"")
     fairness.join(s, run)
+    shared_pools.declare(s, run, shared_pools.declared(graph))
     return run
 
 
@@ -49,7 +51,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     """Start or queue a run that passed `check_admission`. `overlap` is its schedule's policy, if any."""
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is not None:
-        run.concurrency_key = _key(run.name, command.key)
+        run.concurrency_key = flow_key(run.name, command.key)
     if overlap is not None:
         run.schedule_lock = "has" if _schedule_is_free(s, command, overlap) else "waits"
         if run.schedule_lock == "waits":
@@ -71,9 +73,12 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
 def _enqueue(s: State, run: Run, policy: Concurrency) -> None:
     """Queue a run for its key and cancel those it supersedes. The caller must have journaled the run."""
     key = run.waits_for
-    stopping = frozenset(owner for owner in s.keys.holders.get(key, ()) if owner[2] == NONE and _is_stopping(s, owner))
-    for owner in concurrency.superseded(s, key, policy, stopping):
-        stop(s, s.runs[owner[0]], concurrency.replaced_by(s, run.no))
+    reason = concurrency.replaced_by(s, run.no)
+    for other in concurrency.superseded(s, key, policy):
+        if isinstance(other, Step):
+            s.agenda.append((steps.CANCEL, (other, reason)))
+        else:
+            stop(s, other, reason)
     run.status, run.reason, run.position = "queued", WAITING_FOR_KEY.format(key), fairness.next_number(s)
     s.record_event(run.no, 0, NONE, run.status, run.reason, run.generation)
     s.keys.wait(key, run_owner(run.no), run.position)
@@ -83,14 +88,6 @@ def _schedule_is_free(s: State, command: StartRun, overlap: Concurrency) -> bool
     return concurrency.check_key(s, schedule_key(command.schedule, command.backfill), overlap) == PROCEED
 
 
-def _key(flow: str, key: str) -> str:
-    return f"{flow}:{key}" if key else flow
-
-
-def _is_stopping(s: State, owner: Owner) -> bool:
-    return s.runs[owner[0]].status == "cancelling"
-
-
 def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency | None) -> str | None:
     """Return a rejection reason if a run of flow `name` can neither start nor wait."""
     if rejection := quotas.check_start(s, name):
@@ -98,9 +95,9 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
-    verdict = concurrency.check_key(s, _key(name, command.key), policy)
+    verdict = concurrency.check_key(s, flow_key(name, command.key), policy)
     if verdict == WAIT and (command.reused or command.excluded):
-        holders = concurrency.describe_holders(s, _key(name, command.key))
+        holders = concurrency.describe_holders(s, flow_key(name, command.key))
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict
 
@@ -116,26 +113,43 @@ def stop(s: State, run: Run, reason: str) -> None:
         scopes.fail(s, root, "cancelled", reason)
 
 
-def check_reopen(s: State, run: Run) -> str | None:
-    """Return a rejection reason if retrying a finished run exceeds a quota, or needs a key or alias that is held."""
+def check_reopen(s: State, run: Run, from_step: tuple[int, int] | None = None) -> str | None:
+    """Return a rejection reason if retrying a finished run exceeds a quota, or needs a key or alias that is held.
+
+    `from_step` is the `(scope, ordinal)` of a step to rerun, which reopens the calls that enclose it.
+    """
     if rejection := quotas.check_start(s, run.name) or aliases.check_reopen(s, run):
         return rejection
     owners = [(key, run_owner(run.no)) for key in run.keys]
-    owners += [
-        (step.concurrency_key, (step.run, step.scope, step.ordinal))
-        for step in s.steps_of_run(run.no)
-        if step.concurrency_key and step.child != NONE and step.status != "succeeded" and not step.earlier
-    ]
+    reopened = [step for step in s.steps_of_run(run.no) if step.status != "succeeded"]
+    if from_step is not None and s.meta.rules >= 10:
+        reopened += concurrency.ancestors(s, s.steps[run.no, *from_step])
+    for step in reopened:
+        if step.child != NONE and not step.earlier and not _precedes_restart(s, step):
+            owners += [(key, steps.key_of(step)) for key in step.keys]
     for key, owner in owners:
         if s.keys.held(key) >= concurrency.limit_of(s, key, owner):
             return f"{concurrency.describe_holders(s, key)}: {KEY_HELD}"
     return None
 
 
+def _precedes_restart(s: State, step: Step) -> bool:
+    """Return whether a step is a call of an earlier history, which has no node any more."""
+    scope = s.scope_of(step)
+    return scope.history is not None and scope.is_call(step.ordinal) and step.ordinal < scope.history.first
+
+
 def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
-    """Yield a section for each run or step that can now acquire its key."""
-    while (owner := concurrency.next_owner(s)) is not None:
-        yield owner[0], lambda owner=owner: _admit(s, owner)  # type: ignore[misc]
+    """Yield a section for each run that a call has superseded, and each run or step that can now acquire its key."""
+    while True:
+        if s.superseded_runs:
+            run, reason = s.superseded_runs.pop(0)
+            if run.status not in FINAL:
+                yield run.no, partial(stop, s, run, reason)
+        elif (owner := concurrency.next_owner(s)) is not None:
+            yield owner[0], partial(_admit, s, owner)
+        else:
+            return
 
 
 def _admit(s: State, owner: Owner) -> None:

@@ -3,19 +3,25 @@
 A key belongs to a flow or a node, and is held until the run or step finishes, including during backoff. For runs, see
 also `graft.engine.scheduler.admission`.
 
+A flow's key is shared by its runs and by the calls that async flows make to it. A call whose node has a key too
+acquires that one first, so that the `when_full` of the call applies before that of the flow. A call inside a run or a
+call that holds the flow's key does not acquire it, since it would wait for its own caller.
+
 A released key passes to the next waiter in the same log entry but in a separate section, so that an exception in one
 run cannot roll back another.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final
 
 from graft.engine import errors, steps
 from graft.engine.commands import Decision
-from graft.engine.graph import is_task, needs_decision
-from graft.engine.records import NONE, Step, schedule_key
-from graft.engine.scheduler.concurrency_keys import Owner
+from graft.engine.graph import BlockGraph, is_task, needs_decision
+from graft.engine.records import NONE, Run, Step, schedule_key
+from graft.engine.scheduler.concurrency_keys import Owner, flow_key
 from graft.engine.state import State
 from graft.plan import Concurrency
 
@@ -43,12 +49,22 @@ def describe_holders(s: State, key: str) -> str:
     return f"run {s.runs[runs[0]].id}{more} has the key `{key}`" if runs else f"others wait for the key `{key}`"
 
 
-def superseded(s: State, key: str, policy: Concurrency, stopping: frozenset[Owner]) -> list[Owner]:
-    """Return the holders, then waiters, to cancel for a newcomer, oldest first, ignoring those already `stopping`."""
+def superseded(s: State, key: str, policy: Concurrency) -> list[Run | Step]:
+    """Return the holders, then waiters, to cancel for a newcomer, oldest first, ignoring those that are stopping."""
     if policy.when_full != "cancel_running":
         return []
-    active = [*sorted(owner for owner in s.keys.holders.get(key, ()) if owner not in stopping), *s.keys.waiting(key)]
+    holders = [record_of(s, owner) for owner in sorted(s.keys.holders.get(key, ()))]
+    active = [holder for holder in holders if holder.status != "cancelling"]
+    if any(isinstance(holder, Step) and holder.is_flow_key and holder.concurrency_key == key for holder in active):
+        # An old run may have made its call only just now.
+        active.sort(key=lambda holder: holder.started_wall)
+    active += [record_of(s, owner) for owner in s.keys.waiting(key)]
     return active[: max(0, len(active) + 1 - policy.limit)]
+
+
+def record_of(s: State, owner: Owner) -> Run | Step:
+    """Return the run or the step that holds or awaits a key."""
+    return s.runs[owner[0]] if owner[2] == NONE else s.steps[owner]
 
 
 def replaced_by(s: State, run: int) -> str:
@@ -64,8 +80,20 @@ def limit_of(s: State, key: str, owner: Owner) -> int:
         return s.runs[run].backfill or 1
     policy = s.plans[s.runs[run].plan].plan.root.concurrency
     if ordinal != NONE:
-        policy = s.node_of(s.steps[run, scope, ordinal]).concurrency
+        step = s.steps[run, scope, ordinal]
+        policy = s.node_of(step).concurrency
+        if step.is_flow_key and key == step.concurrency_key:
+            policy = called_flow(s, step).block.concurrency
     return UNLIMITED if policy is None else policy.limit  # an upgrade removed the limit
+
+
+def called_flow(s: State, call: Step) -> BlockGraph:
+    """Return the block of the sub-flow that an async flow calls."""
+    template = s.template_of(call)
+    block = s.node_of(call).action.opens()
+    assert template is not None, f"{call} is not a call"
+    assert block is not None, f"{call} calls no flow"
+    return template[1].blocks[block]
 
 
 def next_owner(s: State) -> Owner | None:
@@ -89,24 +117,63 @@ def acquire(s: State, item: tuple[Step, Decision | None]) -> None:
         return  # cancelled by something earlier on the agenda
     policy = s.node_of(step).concurrency
     assert policy is not None
-    key = steps.key_of(step)
     _release_from_ancestors(s, step)
+    _request(s, step, policy, decision)
+
+
+def acquire_flow_key(s: State, item: tuple[Step, Decision]) -> None:
+    """Acquire the key of the flow that a step calls and open its scope, or else queue or fail the step."""
+    step, decision = item
+    if step.status != "ready":
+        return  # cancelled by something earlier on the agenda
+    flow = called_flow(s, step)
+    assert flow.block.concurrency is not None, f"{step} calls a flow without a key"
+    assert decision.flow_key is not None, f"the key of {step} was not evaluated"
+    key = flow_key(flow.path[0], decision.flow_key)
+    if is_held_by_caller(s, step, key):
+        s.agenda.append((steps.OPEN, item))
+        return
+    s.edit(step)
+    step.node_key = step.concurrency_key
+    step.concurrency_key = key
+    step.is_flow_key = True
+    step.holds_key = False
+    _request(s, step, flow.block.concurrency, decision)
+
+
+def is_held_by_caller(s: State, step: Step, key: str) -> bool:
+    """Return whether a flow's key belongs to the run of a step, or to a call that encloses it."""
+    return s.run_of(step).concurrency_key == key or any(outer.concurrency_key == key for outer in ancestors(s, step))
+
+
+def ancestors(s: State, step: Step) -> Iterator[Step]:
+    """Yield the steps whose scopes enclose a step, from the innermost outwards."""
+    ancestor = s.parent_of(s.scope_of(step))
+    while ancestor is not None:
+        yield ancestor
+        ancestor = s.parent_of(s.scope_of(ancestor))
+
+
+def _request(s: State, step: Step, policy: Concurrency, decision: Decision | None) -> None:
+    """Apply a policy to a step that needs its `concurrency_key`."""
     verdict = check_key(s, step.concurrency_key, policy)
     if verdict == PROCEED:
         s.edit(step)
         step.holds_key = True
-        s.keys.hold(step.concurrency_key, key)
+        s.keys.hold(step.concurrency_key, steps.key_of(step))
         steps.launch(s, step, s.node_of(step), decision)
         return
     if verdict != WAIT:
         step.concurrency_key = ""
         steps.finish(s, step, "failed", verdict[:200], error=errors.step_error(s, step, "rejected", verdict))
         return
-    stopping = frozenset(
-        owner for owner in s.keys.holders.get(step.concurrency_key, ()) if s.steps[owner].status == "cancelling"
-    )
-    for owner in superseded(s, step.concurrency_key, policy, stopping):
-        s.agenda.append((steps.CANCEL, (s.steps[owner], replaced_by(s, step.run))))
+    reason = replaced_by(s, step.run)
+    for other in superseded(s, step.concurrency_key, policy):
+        if isinstance(other, Step):
+            s.agenda.append((steps.CANCEL, (other, reason)))
+        else:
+            # `graft.engine.scheduler.admission.sections` cancels it.
+            s.superseded_runs.append((other, reason))
     steps.enqueue(s, step, "waits for its turn")
 
 
@@ -114,13 +181,15 @@ def _release_from_ancestors(s: State, step: Step) -> None:
     """Release the key from the ancestor that added this step, to avoid a deadlock."""
     if s.meta.rules < 5:
         return
-    ancestor = s.parent_of(s.scope_of(step))
-    while ancestor is not None:
+    for ancestor in ancestors(s, step):
         if ancestor.holds_key and ancestor.concurrency_key == step.concurrency_key:
             s.edit(ancestor)
             s.keys.leave(ancestor.concurrency_key, steps.key_of(ancestor))
             ancestor.concurrency_key, ancestor.holds_key = "", False
-        ancestor = s.parent_of(s.scope_of(ancestor))
+        elif ancestor.node_key == step.concurrency_key:
+            s.edit(ancestor)
+            s.keys.leave(ancestor.node_key, steps.key_of(ancestor))
+            ancestor.node_key = ""
 
 
 def admit(s: State, step: Step) -> None:
@@ -135,3 +204,11 @@ def admit(s: State, step: Step) -> None:
         steps.launch(s, step, node, None)
     else:
         s.effects.append(steps.decide(s, step))  # the first decision was not stored
+
+
+def reserve_keys(s: State, step: Step, reserved: Counter[str]) -> bool:
+    """Add the keys of a finished step to those `reserved` for a retry to reopen. Return False if one is not free."""
+    if any(s.keys.held(key) + reserved[key] >= limit_of(s, key, steps.key_of(step)) for key in step.keys):
+        return False
+    reserved.update(step.keys)
+    return True

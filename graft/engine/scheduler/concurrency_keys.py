@@ -14,6 +14,11 @@ def run_owner(run: int) -> Owner:
     return (run, 0, NONE)
 
 
+def flow_key(flow: str, key: str) -> str:
+    """Return the full name of a flow's key, given the flow's stored name and the evaluated `concurrency.key`."""
+    return f"{flow}:{key}" if key else flow
+
+
 class KeyIndex:
     """Holders and waiters by key. `freed` lists the keys whose next waiter may now be admissible."""
 

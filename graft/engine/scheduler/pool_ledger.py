@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.graph import Uses
-from graft.engine.records import Pool
+from graft.engine.records import Pool, PoolDeclaration, Run
 from graft.ids import StepKey
 
 SECOND_MS: Final = 1000
@@ -36,6 +36,32 @@ class PoolLedger:
             self._used[name] -= holders.pop(key)
             if not holders:
                 del self.holders[name], self._used[name]
+
+
+class DeclarationIndex:
+    """The unfinished runs by shared pool and declaration. Invariant: no entry is empty."""
+
+    def __init__(self) -> None:
+        self.runs: dict[str, dict[PoolDeclaration, set[int]]] = {}
+
+    def of(self, pool: str) -> list[PoolDeclaration]:
+        """Return the distinct declarations of a pool, sorted."""
+        return sorted(self.runs.get(pool, ()))
+
+    def add(self, run: Run) -> None:
+        for declaration in run.shared_pools:
+            self.runs.setdefault(declaration.pool, {}).setdefault(declaration, set()).add(run.no)
+
+    def remove(self, run: Run) -> None:
+        """Remove a run, if it is in the index."""
+        for declaration in run.shared_pools:
+            declarations = self.runs.get(declaration.pool, {})
+            runs = declarations.get(declaration, set())
+            runs.discard(run.no)
+            if not runs:
+                declarations.pop(declaration, None)
+            if not declarations:
+                self.runs.pop(declaration.pool, None)
 
 
 # Token buckets

@@ -15,8 +15,9 @@ from graft.engine.scheduler.pool_ledger import PoolLedger, debt, wait_ms
 from graft.engine.scheduler.type_limits import default_pool, has_type_pools
 from graft.engine.state import State
 from graft.ids import StepKey
+from graft.namespaces import unqualified
 from graft.plan import DeclaredPool
-from graft.plan.pools import CLUSTER_PREFIX
+from graft.plan.pools import CLUSTER_PREFIX, SHARED_PREFIX, has_prefix
 
 
 def find_pool(s: State, name: str) -> Pool | None:
@@ -63,8 +64,13 @@ def update_availability(s: State) -> None:
 
 
 def declared(graph: PlanGraph) -> dict[str, DeclaredPool]:
-    """Return the pools of a plan and its sub-flows, by full name."""
-    return {pool_name(block.path[0], pool.name): pool for block in graph.blocks for pool in block.block.resources}
+    """Return the pools of a plan and its sub-flows, by full name. For shared ones, see `shared_pools.declared`."""
+    return {
+        pool_name(block.path[0], pool.name): pool
+        for block in graph.blocks
+        for pool in block.block.resources
+        if not pool.is_shared
+    }
 
 
 def declare(s: State, pools: Iterable[tuple[str, DeclaredPool]]) -> None:
@@ -89,8 +95,15 @@ def is_as_declared(pool: Pool | None, desired: DeclaredPool) -> bool:
 
 
 def is_cluster_pool(name: str) -> bool:
-    """Return whether a pool is cluster-wide. The prefix is not enough, since a flow may be named `cluster.x`."""
-    return name.startswith(CLUSTER_PREFIX) and "/" not in name
+    """Return whether a pool is cluster-wide."""
+    return has_prefix(name, CLUSTER_PREFIX)
+
+
+def is_shared_in_use(s: State, name: str) -> bool:
+    """Return whether a pool is shared, and an unfinished run declares it or its rate limit has yet to recover."""
+    if not has_prefix(unqualified(name), SHARED_PREFIX):
+        return False
+    return name in s.pool_declarations.runs or debt(s.pools[name], s.meta.now) > 0
 
 
 def cluster_pools_match(s: State, pools: Iterable[DeclaredPool]) -> bool:
@@ -120,8 +133,8 @@ def _reindex_claims(s: State) -> None:
 
 
 def drop(s: State, names: Iterable[str]) -> None:
-    """Delete pools, which lifts their limits."""
+    """Delete pools, which lifts their limits. A shared pool stays while it is in use."""
     for name in names:
-        if name in s.pools:
+        if name in s.pools and not is_shared_in_use(s, name):
             s.delete(s.pools[name])
             s.queue.pool_changed(name)

@@ -17,7 +17,7 @@ from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE
 from graft.engine.operations.removal import pinned_plans
-from graft.engine.scheduler.pools import declared, is_cluster_pool
+from graft.engine.scheduler.pools import declared, is_cluster_pool, is_shared_in_use
 from graft.errors import Rejected
 from graft.worker.logs.store import LogStore
 
@@ -156,8 +156,9 @@ class Sweeper(MemberObserver):
                 self._candidate_plans = None
 
     async def _unused_pools(self, used: set[str]) -> tuple[str, ...]:
-        """Return the flow pools that no plan in use declares."""
-        unused = {name for name in self._host.engine.state.pools if not is_cluster_pool(name)}
+        """Return the flow pools that no plan in use declares, and the shared pools that are idle."""
+        state = self._host.engine.state
+        unused = {name for name in state.pools if not (is_cluster_pool(name) or is_shared_in_use(state, name))}
         for hash in sorted(used):
             if not unused:
                 break

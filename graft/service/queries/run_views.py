@@ -483,6 +483,8 @@ class TreeBuilder:
     def _reason(self, step: Step) -> str:
         if step.status == "queued" and not self._run.paused:
             return self._queue_reason(step)
+        if step.awaits_peer and not self._run.paused:
+            return self._queue_reason(step) or step.reason
         if step.job_status and step.status == "running":
             return step.job_status
         if step.job_status:

@@ -6,6 +6,7 @@ Clients classify reasons by the prefixes "waits for pool" and "waits for its tur
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 from typing import Final
 
 from graft.api.resources import ResourceView
@@ -15,6 +16,7 @@ from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Pool, Run, Step
 from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
+from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import declared, find_pool, is_as_declared, is_cluster_pool
 from graft.ids import StepKey
@@ -23,6 +25,7 @@ from graft.plan.pools import render_rate
 
 MAX_NAMED: Final = 3
 MAX_HOLDERS: Final = 20
+_BREAK_DEADLOCK: Final = "cancel one of them"
 _ORDINALS: Final = ("next", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
 
 
@@ -39,17 +42,20 @@ class WaitInspector:
     # Reasons
 
     def step_reason(self, step: Step, *, with_position: bool = False) -> str:
-        """Explain why a step is queued, optionally with its position. Return "" if it could start now."""
+        """Explain why a step is queued or awaits a run, optionally with its position. Return "" if it can start now."""
         key = (step.run, step.scope, step.ordinal)
         s = self.engine.state
         if key not in s.steps:
             return ""
+        if step.awaits_peer:
+            return self._peer_reason(step, is_thorough=with_position)
         if step.concurrency_key and not step.holds_key:
             return self._key_reason(step.concurrency_key, key, with_position=with_position)
         line, reason, lines = s.line_of(step), "", set[int]()
         for name, count in line.uses:
             pool = find_pool(s, name)
             if pool is not None and (reason := self._pool_reason(pool, count, step)):
+                reason += self._stricter_declarations(pool, step)
                 lines = s.queue.lines_using(name)
                 break
         else:
@@ -72,6 +78,30 @@ class WaitInspector:
             return f"waits for pool `{label}`: rate limited to {render_rate(pool.count, pool.per_ms)}"
         return ""
 
+    def _stricter_declarations(self, pool: Pool, step: Step) -> str:
+        """Return a note on each limit of a shared pool that is stricter than a declaration of the step's run."""
+        s = self.engine.state
+        own = [declaration for declaration in s.run_of(step).shared_pools if declaration.pool == pool.name]
+        notes = []
+        for label, value_of in (("limit", attrgetter("limit")), ("rate", attrgetter("count", "per_ms"))):
+            if any(value_of(declaration) != value_of(pool) for declaration in own):
+                source = next(other for other in s.pool_declarations.of(pool.name) if value_of(other) == value_of(pool))
+                run = s.runs[min(s.pool_declarations.runs[pool.name][source])]
+                notes.append(f"; the {label} is that of the flow {source.flow} in run {run.id}")
+        return "".join(notes)
+
+    def _peer_reason(self, step: Step, *, is_thorough: bool) -> str:
+        deadlock = self._find_deadlock((step.run, step.scope, step.ordinal), is_thorough=is_thorough)
+        if deadlock is None:
+            return step.reason
+        if not deadlock.key:
+            return f"{step.reason}; deadlock: that run waits for this one; {_BREAK_DEADLOCK}"
+        holders = self._names(sorted(self.engine.state.keys.holders[deadlock.key]), step.run)
+        return f"{step.reason}; deadlock: that run needs the key `{deadlock.key}`, held by {holders}; {_BREAK_DEADLOCK}"
+
+    def _find_deadlock(self, waiter: Owner, *, is_thorough: bool) -> Deadlock | None:
+        return find_deadlock(self.engine.state, waiter, MAX_VISITED if is_thorough else MAX_VISITED_IN_LIST)
+
     def run_reason(self, run: Run, *, with_position: bool = False) -> str:
         """Explain why a run has not started."""
         return self._key_reason(run.waits_for, run_owner(run.no), with_position=with_position)
@@ -80,16 +110,28 @@ class WaitInspector:
         keys = self.engine.state.keys
         holders = self._names(sorted(keys.holders.get(key, ())), owner[0])
         text = f"waits for its turn: the key `{key}` is held by {holders}" if holders else "waits for its turn"
+        if self._find_deadlock(owner, is_thorough=with_position) is not None:
+            waiter = "run" if owner[2] == NONE else "call"
+            return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
+        if owner[2] != NONE and (paused := self._paused_holder(key)) is not None:
+            text += f"; run {paused.id} is paused: resume or cancel it"
         waiting = keys.waiting(key) if with_position else []
         return f"{text}; {_format_position(waiting.index(owner))}" if owner in waiting else text
 
     def blocking_run(self, run: Run) -> str | None:
         """Name the blocking run if every holder of this run's key is paused or interrupted."""
-        s = self.engine.state
-        holders = [s.runs[owner[0]] for owner in sorted(s.keys.holders.get(run.waits_for, ()))]
-        if not holders or not all(holder.paused for holder in holders):
+        holder = self._paused_holder(run.waits_for)
+        if holder is None:
             return None
-        return f"run {holders[0].id}, which holds the key `{run.waits_for}` and is paused: resume or cancel it"
+        return f"run {holder.id}, which holds the key `{run.waits_for}` and is paused: resume or cancel it"
+
+    def _paused_holder(self, key: str) -> Run | None:
+        """Return the first run that holds a key, or has a step that does, if all such runs are paused."""
+        s = self.engine.state
+        holders = [s.runs[owner[0]] for owner in sorted(s.keys.holders.get(key, ()))]
+        if holders and all(holder.paused for holder in holders):
+            return holders[0]
+        return None
 
     def _names(self, owners: Iterable[Owner], current_run: int) -> str:
         names = [self._name(owner, current_run) for owner in owners]

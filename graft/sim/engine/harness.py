@@ -386,8 +386,10 @@ class EngineHarness:
             used.update(dict(state.line_of(state.steps[key]).uses))
         for key in started:
             for name, _ in state.line_of(state.steps[key]).uses:
-                pool = state.pools.get(name)
-                assert pool is None or not pool.limit or used[name] <= pool.limit, f"{used[name]} of {name} are used"
+                limits = [own.limit for own in state.runs[key[0]].shared_pools if own.pool == name]
+                if not limits and name in state.pools:
+                    limits = [state.pools[name].limit]
+                assert all(not limit or used[name] <= limit for limit in limits), f"{used[name]} of {name} are used"
 
     def _check_machines(self, started: list[StepKey], attempts: dict[StepKey, StartAttempt]) -> None:
         """Check that the new attempts do not overcommit their members' resources."""

@@ -22,6 +22,7 @@ from graft.engine.commands import (
     UnpauseRun,
 )
 from graft.engine.records import NONE, decode_record, run_key
+from graft.engine.scheduler.deadlocks import MAX_VISITED, find_deadlock
 from graft.ids import StepKey
 from graft.plan import DeclaredPool, Plan, decode, encode
 from graft.plan.calls import is_function
@@ -417,4 +418,16 @@ def answer_all(world: EngineWorld) -> int:
     contradictory = [key for key, step in sorted(state.steps.items()) if step.affinity and state.is_stranded(step)]
     for key in contradictory:
         world.cancel(*key)
-    return len(waiting) + len(unanswered) + len(contradictory)
+    return len(waiting) + len(unanswered) + len(contradictory) + _break_deadlocks(world)
+
+
+def _break_deadlocks(world: EngineWorld) -> int:
+    """Cancel the calls that wait for each other's keys, and return how many there were."""
+    state = world.engine.state
+    count = 0
+    for key, step in sorted(state.steps.items()):
+        if step.status == "queued" and find_deadlock(state, key, MAX_VISITED) is not None:
+            world.cancel(*key)
+            count += 1
+    world.fired["deadlock"] += count
+    return count

@@ -56,8 +56,10 @@ FEATURES: Final = [
     "cache",
     "expands",
 ]
-POOLS: Final = (DeclaredPool("db", 2), DeclaredPool("api", 0, 3, 1000), DeclaredPool("both", 2, 20, 1000))
-USES: Final = ((("db", 1),), (("db", 2),), (("api", 1),), (("both", 1), ("cluster.gpu", 1)), (("api", 1), ("db", 1)))
+SHARED: Final = "shared.both"
+POOLS: Final = (DeclaredPool("db", 2), DeclaredPool("api", 0, 3, 1000), DeclaredPool(SHARED, 2, 20, 1000))
+SUB_FLOW_POOLS: Final = (*POOLS[:-1], DeclaredPool(SHARED, 1, 30, 1000))
+USES: Final = ((("db", 1),), (("db", 2),), (("api", 1),), ((SHARED, 1), ("cluster.gpu", 1)), (("api", 1), ("db", 1)))
 PLACES: Final = ((("gpu", "*"),), (("gpu", "*"), ("zone", "eu")))
 COMPUTED: Final = ("var", "params.p")
 SIGNALS: Final = ("go", "stop")
@@ -88,6 +90,15 @@ def draw_added(rng: SplitMix) -> Plan:
     generator.blocks.append(Block("flow", "p", ()))
     generator.add_group()
     return Plan("p", tuple(generator.blocks))
+
+
+def draw_flow_calls(rng: SplitMix) -> list[tuple[Node, Block]]:
+    """Draw calls with their sub-flows. These have the name of the trial's flow, and so may compete for its keys."""
+    generator = _PlanGenerator(rng, frozenset(FEATURES) - {"expands", "scope", "wait"})
+    generator.rates["concurrency"] = 500
+    generator.most = 2
+    generator.blocks.append(Block("flow", "p", ()))
+    return [generator.flow_call(f"s{number}") for number in range(rng.between(0, 3))]
 
 
 def draw_calls(rng: SplitMix) -> list[Node]:
@@ -152,6 +163,12 @@ class _PlanGenerator:
     def call(self, name: str) -> Node:
         return Node(name, PythonAction(f"m:{name}", role="call"), **self._task_options(is_final=False))
 
+    def flow_call(self, name: str) -> tuple[Node, Block]:
+        del self.blocks[1:]
+        number = self._block("flow", "p", 1)
+        flow = evolve(self.blocks[number], concurrency=self._concurrency() or Concurrency(COMPUTED))
+        return Node(name, FlowAction(number), concurrency=self._concurrency()), flow
+
     def share_state(self) -> None:
         """Add state fields to some flows."""
         rate = self.rng.choice(RATES)
@@ -193,6 +210,7 @@ class _PlanGenerator:
         for i in range(self.rng.between(1, 2) if self.has("finals") else 0):
             final = self._node(f"f{i}", depth, is_final=True)
             finals.append(evolve(final, needs=tuple(other.name for other in finals if self.has("needs"))))
+        pools = SUB_FLOW_POOLS if depth else POOLS
         self.blocks[number] = Block(
             kind,
             name,
@@ -200,7 +218,7 @@ class _PlanGenerator:
             tuple(finals),
             outputs=("dict",) if kind == "flow" and self.has("outputs") else None,
             timeout_ms=self.rng.between(200, 3000) if kind == "flow" and self.has("timeout") else None,
-            resources=POOLS if kind == "flow" else (),
+            resources=pools if kind == "flow" else (),
         )
         return number
 

@@ -9,10 +9,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from graft.engine import Applied, CancelAttempt, Decide, Happened, StartAttempt
 from graft.engine.commands import AttemptSettled, Command, Decided, Decision
 from graft.engine.graph import constant_key, constant_priority, is_item, needs_decision, plan_graph
 from graft.engine.records import NONE, UNDO, Scope
+from graft.engine.scheduler.concurrency import called_flow
 from graft.engine.shared_state import flow_scope
 from graft.ids import KeyParts, StepKey
 from graft.plan import Concurrency, ErrorRecord, Node, Plan, encode
@@ -308,7 +311,11 @@ class EngineWorld(EngineHarness):
             return None
         if step.reason == NO_ANSWER:
             return Decision(scope_no, ordinal, "value", data=b"0")
-        return Decision(scope_no, ordinal, **self._draw_decision(state.node_of(step), effect.level, rng))
+        decision = Decision(scope_no, ordinal, **self._draw_decision(state.node_of(step), effect.level, rng))
+        if decision.kind == "params" and state.scope_of(step).is_call(ordinal):
+            self.fired["flow_key"] += 1
+            return replace(decision, flow_key=key_of(called_flow(state, step).block.concurrency, rng))
+        return decision
 
     def first_decisions(self, plan: Plan, run_id: str) -> tuple[Decision, ...]:
         """Draw the decisions for initial steps that are bundled with a start."""

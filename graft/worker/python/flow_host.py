@@ -80,7 +80,7 @@ class FlowHost(Services):
         # The names of the secret params, by their values.
         self._secret_params: dict[str, str] = {}
 
-        # The warnings about tasks that it has written, so that a loop does not repeat them.
+        # The warnings about steps that it has written, so that a loop does not repeat them.
         self._warned: set[str] = set()
 
         # The decoders of the current attempt, by whether they load pickles.
@@ -248,18 +248,24 @@ class FlowHost(Services):
         return self._decoders[allows_pickle]
 
     def template(self, spec: StepSpec) -> bytes:
-        from graft.async_flows.templates import template_of  # lazy: a replay does not need the compiler
+        from graft.async_flows.templates import concurrency_warnings, template_of  # lazy: a replay needs no compiler
 
-        warning = spec.warning()
-        if warning and warning not in self._warned:
-            self._warned.add(warning)
-            self.warn(warning)
+        self._warn_once(spec.warning())
         attempt = self._attempt
         app = attempt.resources.code.app_code
         secrets = self.execution.loop.secrets
         template = template_of(self._flow, spec, secrets, attempt.assignment.base, app=app, app_name=self._app_name)
         self._check_no_secret(template)
+        if spec.is_sub_flow:
+            # Patches and the keys of calls both need cluster version 13.
+            for warning in concurrency_warnings(template, covers_calls=self.execution.loop.patches.is_supported):
+                self._warn_once(warning)
         return template
+
+    def _warn_once(self, warning: str) -> None:
+        if warning and warning not in self._warned:
+            self._warned.add(warning)
+            self.warn(warning)
 
     def started_flow(self, flow: StartableFlow) -> StartedFlow:
         from graft.async_flows.peers.started_flows import compile_started_flow  # lazy: as in `template`

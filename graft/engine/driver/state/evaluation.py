@@ -256,9 +256,21 @@ class Decider:
             case FailAction(message, error_type):
                 raise InvalidValue(ErrorRecord(error_type, _text(programs[message](lookup))[:INLINE_BYTES]))
             case FlowAction(block, with_):
-                params = self._params(lookup.block(block), programs.forward(with_, lookup), programs)
-                return Decision(scope, ordinal, "params", data=self._encode_params(lookup, lookup.block(block), params))
+                flow = lookup.block(block)
+                params = self._params(flow, programs.forward(with_, lookup), programs)
+                data = self._encode_params(lookup, flow, params)
+                flow_key = None
+                if flow.concurrency is not None and self._acquires_flow_key(effect, lookup):
+                    flow_key = _key_of_call(flow, params, lookup, programs)
+                return Decision(scope, ordinal, "params", data=data, flow_key=flow_key)
         return Decision(scope, ordinal, "go")
+
+    def _acquires_flow_key(self, effect: Decide, lookup: Lookup) -> bool:
+        """Return whether a step is a call from an async flow, and every member would make it wait for a key."""
+        if isinstance(lookup, StartLookup) or self._values.rules < 10:
+            return False
+        run, scope, ordinal = effect.key
+        return self._values.scope(run, scope).is_call(ordinal)
 
     def _has_timed_out(self, effect: Decide) -> bool:
         """Return whether the step's wait has timed out."""
@@ -428,6 +440,27 @@ def concurrency_key(plan: Plan, run_id: str, params: Mapping[str, Any], started:
     }
     key = InputLoader(_reject_large_param).evaluate(compile_tree(concurrency.key), names.__getitem__)
     return redact_key(key, plaintext_secrets(plan.root.params, params))
+
+
+def _key_of_call(flow: Block, params: Mapping[str, Any], lookup: Lookup, programs: LoadingPrograms) -> str:
+    """Evaluate a flow's `concurrency.key` for a call, with the same result as for a run that has these params."""
+    assert flow.concurrency is not None, f"{flow.name} has no `concurrency`"
+    if flow.concurrency.key is None:
+        return ""
+    # A run's key is computed from the JSON that was submitted, whereas a call has exact values.
+    submitted = dict(params)
+    for param in flow.params:
+        if param.type != "any" or param.secret:
+            with suppress(ExpressionError, ValueError):  # It has no JSON form, which matters only if the key reads it.
+                submitted[param.name] = escape_input(convert(param.type, exported(programs.load(params[param.name]))))
+    names = {"params": submitted, "run": {**lookup("run"), "name": flow.name}}
+    value = programs[flow.concurrency.key](names.__getitem__)
+    key = redact_key(value, plaintext_secrets(flow.params, submitted))
+    if key == key_text(exported(value)) and redactor_of(lookup.secrets()).text(key) != key:
+        # A digest would differ from the key of a run with the same params.
+        title = f"the `concurrency` key of `{flow.name}` would reveal a secret of its caller"
+        raise InvalidValue(ErrorRecord("expression", title, "declare the param that it reads as secret"))
+    return key
 
 
 def _reject_large_param(sha256: str, size: int) -> bytes:

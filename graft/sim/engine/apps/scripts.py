@@ -6,11 +6,11 @@ if one was unsuccessful. Like a real function on a new worker, it replays its wh
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 import msgspec
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
 from graft.engine.journal import Journal
@@ -18,17 +18,21 @@ from graft.engine.records import digest
 from graft.plan import Block, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.calls import EVENTS, FUNCTION_NAME, Activation, Call, NewCall
-from graft.sim.engine.plans import POOLS, draw_calls
+from graft.sim.engine.plans import POOLS, draw_calls, draw_flow_calls
 from graft.sim.rng import SplitMix
 from graft.statuses import SUSPENDED
 
 
 @frozen
 class Stage:
-    """Concurrent calls with unique names. If `is_optional`, the function catches their errors."""
+    """Concurrent calls with unique names. If `is_optional`, the function catches their errors.
+
+    `flows` has the block of each call that is a sub-flow, by its name.
+    """
 
     calls: tuple[Node, ...]
     is_optional: bool
+    flows: Mapping[str, Block] = field(factory=dict, hash=False)
 
 
 class Report(NamedTuple):
@@ -41,10 +45,14 @@ class Report(NamedTuple):
 
 def draw_script(rng: SplitMix) -> tuple[Stage, ...]:
     calls = draw_calls(rng)
+    flow_calls = draw_flow_calls(rng)
+    flows = {node.name: block for node, block in flow_calls}
+    index = rng.below(len(calls) + 1)
+    calls[index:index] = [node for node, _ in flow_calls]
     stages = []
     while calls:
         count = rng.between(1, 3)
-        stages.append(Stage(tuple(calls[:count]), is_optional=rng.chance(300)))
+        stages.append(Stage(tuple(calls[:count]), is_optional=rng.chance(300), flows=flows))
         del calls[:count]
     return tuple(stages)
 
@@ -75,7 +83,7 @@ def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succee
         if stopped_at and missing:
             break
         if missing or running:
-            return Report(SUSPENDED, _with_calls(activation, missing, position))
+            return Report(SUSPENDED, _with_calls(activation, stage, missing, position))
 
         position = max(finished_at[ordinal] for ordinal in recorded)
         if 0 < stopped_at < position:
@@ -89,11 +97,14 @@ def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succee
     return Report("cancelled", activation)
 
 
-def _with_calls(activation: Activation, nodes: list[Node], position: int) -> Activation:
+def _with_calls(activation: Activation, stage: Stage, nodes: list[Node], position: int) -> Activation:
     templates = {}
     calls = []
     for node in nodes:
-        template = encode(Plan("p", (Block("flow", "p", (node,), resources=POOLS),)))
+        blocks = [Block("flow", "p", (node,), resources=POOLS)]
+        if node.name in stage.flows:
+            blocks.append(stage.flows[node.name])
+        template = encode(Plan("p", tuple(blocks)))
         number = digest(template) >> 2
         templates[number] = msgspec.Raw(template)
         calls.append(NewCall(Call(node.name, digest=0, template=number, cause=position, unwinds=0)))
