@@ -1,6 +1,6 @@
 """Async flows through the library, compared with DBOS on SQLite, with an app and with DAG flows.
 
-    python -m tests.bench.bench_async [speed] [app] [history] [memory] [--rounds 5] [--waiting 20000]
+    python -m tests.bench.bench_async [speed] [children] [app] [history] [memory] [--rounds 5] [--waiting 20000]
 
 Steps are async functions that add one, and every result is checked. Both systems have default settings and sync to
 disk. They take turns in each round, after one run of each flow, and the medians are reported.
@@ -50,11 +50,24 @@ async def loop(number: int):
     for _ in range(1000):
         number = await increment(number)
     return number
+
+@{flow}
+async def child(number: int):
+    return await increment(number)
 """
 DBOS_ONLY: Final = """
 @DBOS.workflow()
 async def fan(number: int):
     return number + sum(await asyncio.gather(*(increment(0) for _ in range(1000))))
+
+@DBOS.workflow()
+async def parent(number: int):
+    handles = [await DBOS.start_workflow_async(child, 0) for _ in range(1000)]
+    return number + sum([await handle.get_result() for handle in handles])
+
+@DBOS.workflow()
+async def gathering_parent(number: int):
+    return number + sum(await asyncio.gather(*(child(0) for _ in range(1000))))
 """
 GRAFT_ONLY: Final = f"""
 @{{flow}}
@@ -68,6 +81,15 @@ async def fan(number: int):
         for _ in range(1000):
             nursery.start_soon(branch)
     return number + sum(results)
+
+@graft.flow
+async def parent(number: int):
+    handles = [await graft.astart(child, dict(number=0)) for _ in range(1000)]
+    return number + sum([await handle.result() for handle in handles])
+
+@graft.flow
+async def gathering_parent(number: int):
+    return number + sum(await asyncio.gather(*(graft.arun(child, dict(number=0)) for _ in range(1000))))
 
 @graft.task
 async def mark(number: int) -> int:
@@ -87,6 +109,12 @@ async def parked_async(number: int):
     return await graft.signal("go")
 
 @graft.flow
+async def parked_caller(number: int):
+    await increment(number)
+    awaited = await graft.astart(parked_async, dict(number=0), id="awaited")
+    return await awaited.result()
+
+@graft.flow
 def parked_dag(number: int):
     incremented = increment(number)
     return graft.signal("go").after(incremented)
@@ -95,6 +123,10 @@ SPEED: Final = {
     "A loop of 1,000 awaits": ("loop", 1, 1),
     "A nursery of 1,000 steps": ("fan", 1, 2),
     "200 concurrent runs of five steps": ("noop", 200, 2),
+}
+CHILDREN: Final = {
+    "1,000 child runs, started and then awaited one by one": ("parent", 1, 1),
+    "1,000 child runs, with `asyncio.gather`": ("gathering_parent", 1, 1),
 }
 """The flow, the number of runs, and the target for the speed-up."""
 
@@ -111,11 +143,19 @@ def open_caller(system: str) -> Iterator[tuple[subprocess.Popen[str], Path]]:
 
 
 def speed(options: argparse.Namespace) -> None:
+    compare_with_dbos(SPEED, options)
+
+
+def children(options: argparse.Namespace) -> None:
+    compare_with_dbos(CHILDREN, options)
+
+
+def compare_with_dbos(workloads: dict[str, tuple[str, int, int]], options: argparse.Namespace) -> None:
     with ExitStack() as stack:
         callers = [
             stack.enter_context(open_caller(name))[0] for name in ("graft", "dbos")[: 1 + bool(find_spec("dbos"))]
         ]
-        for title, (flow, count, target) in SPEED.items():
+        for title, (flow, count, target) in workloads.items():
             rounds = [[run_batch(caller, flow, count)[0] for caller in callers] for _ in range(options.rounds + 1)]
             own, *other = map(median, zip(*rounds[1:], strict=True))
             compared = "".join(f"; DBOS {dbos:.2f} s; speed-up {dbos / own:.2f} (target {target})" for dbos in other)
@@ -155,7 +195,7 @@ def history(options: argparse.Namespace) -> None:
 
 def memory(options: argparse.Namespace) -> None:
     kib = {}
-    for kind in ("dag", "async"):
+    for kind in ("dag", "async", "caller"):
         with open_caller("park") as (caller, _):
             run_batch(caller, f"parked_{kind}", 200)
             before = memory_mib()
@@ -164,10 +204,13 @@ def memory(options: argparse.Namespace) -> None:
             kib[kind] = (memory_mib() - before) * 1024 / options.waiting
     ratio = f"ratio {kib['async'] / kib['dag']:.2f} (target 2)"
     print(f"{options.waiting:,} waiting runs, in KiB each: {kib['async']:.1f}; DAG runs {kib['dag']:.1f}; {ratio}")
+    print(
+        f"Waiting for another run: {kib['caller']:.1f}; ratio to a signal {kib['caller'] / kib['async']:.2f} (target 2)"
+    )
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (speed, app, history, memory)}
+    parts = {part.__name__: part for part in (speed, children, app, history, memory)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
     parser.add_argument("--rounds", type=int, default=5)

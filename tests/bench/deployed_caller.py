@@ -1,7 +1,8 @@
 """The calling program of benchmarks: `deployed_caller.py graft|app|dbos|park [SERVERS]`, in the workload's directory.
 
 For each input line `FLOW COUNT`, it runs the flow COUNT times concurrently, checks the results, and prints the seconds.
-With `app`, it enters the workload's app. With `park`, it leaves each run once that waits for the signal `go`.
+With `app`, it enters the workload's app. With `park`, it leaves each run once that waits for the signal `go`,
+or for the run `awaited`.
 It uses only public interfaces, so that earlier releases can run it.
 """
 
@@ -13,6 +14,7 @@ from contextlib import nullcontext
 from importlib import import_module
 
 STEPS = {"waiting": 3, "noop": 5, "loop": 1000, "fan": 1000, "longest": 50_000}
+STEPS |= {"parent": 1000, "gathering_parent": 1000}
 
 
 def graft_runner(servers=None):
@@ -42,7 +44,7 @@ def park_runner():
         async with starting:
             run = await graft.astart(getattr(workload, flow), {"number": number})
             async for event in run.events(follow=True):
-                if event.path == "go":
+                if event.path == "go" or event.reason == "run: awaited":
                     return number
 
     return park
