@@ -62,6 +62,7 @@ from graft.web.routing import PUBLIC, all_routes
 from graft.worker import WorkerSettings
 from graft.worker.failures import DETAIL_CHARS
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES
+from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.kinds.commands import TAIL_LINES
 from graft.worker.logs import store
 from graft_dsl import CODES, explain
@@ -219,6 +220,7 @@ def limits() -> str:
         ("result stored inline; larger ones go to the blob store", format_size(spilled.INLINE_BYTES)),
         ("large results that one expression outside a task reads", format_size(spilled.MAX_EVALUATED_BYTES)),
         ("signal payload or approval form", format_size(spilled.INLINE_BYTES)),
+        ("value of a heartbeat that a retry can read", format_size(MAX_VALUE_BYTES)),
         ("results buffered in memory, per member", format_size(MAX_WAITING_BYTES)),
         ("`http` download", format_size(MAX_DOWNLOAD_BYTES)),
         ("nesting depth of a result or parameter", f"{MAX_JSON_DEPTH:,}"),

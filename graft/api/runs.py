@@ -10,6 +10,7 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
+from graft.plan.calls import contested_signal_warning
 from graft.statuses import AWAITING, FINAL, INTERRUPTED, NO_APP_WORKER, UNPLACEABLE
 
 Idle = tuple[tuple[int, int], ...]
@@ -267,6 +268,7 @@ class RunView(RunSummary):
         is_log_empty: True if the run has finished and is known to have no log lines, which saves reading them.
         templates: The plans of the calls among its steps.
         left_out: In a brief view, the number of successful calls omitted from `steps`.
+        contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
     """
 
@@ -288,14 +290,18 @@ class RunView(RunSummary):
     templates: tuple[Template, ...] = ()
     left_out: int = 0
     exception: Any = None
+    contested_signal: str = ""
 
     @property
     def signal_warning(self) -> str:
-        """A description of the unread signals, or "" if there are none."""
+        """A description of the contested signal and of the unread ones, or "" if there are none."""
+        warnings = [contested_signal_warning(self.contested_signal)] if self.contested_signal else []
         names = (
             name if count == 1 else f"{name} ({count} times)" for name, count in Counter(self.unread_signals).items()
         )
-        return f"run {self.run_id} finished with unread signals: {', '.join(names)}" if self.unread_signals else ""
+        if self.unread_signals:
+            warnings.append(f"run {self.run_id} finished with unread signals: {', '.join(names)}")
+        return "; ".join(warnings)
 
     def condition_of(self, step: StepView) -> str:
         """Return the display status of a step. In an interrupted run, no step is running."""

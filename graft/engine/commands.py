@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.records import ClusterConfig, Peer, ReleaseFlow, fields_decoder
+from graft.engine.records import ClusterConfig, LastHeartbeat, Peer, ReleaseFlow, fields_decoder
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -53,6 +53,7 @@ is not in the run's plan has its signal checked by a decision.
 A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
 A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
 The function of an async flow keeps its warning as the reason of its success. A converted message is recorded.
+A run records a warning if several of its flows wait for the same signal at once.
 The answers of `graft.patched` are recorded. A run counts the changes to the outcomes of its requests.
 A call from an async flow acquires the concurrency key of the flow that it calls. A retry reopens a call only if its
 keys are free. Flows can share pools.
@@ -248,6 +249,7 @@ class AttemptSettled(Command):
     dependencies: Annotated[KeyParts, Since(12)] = ()  # of the result to cache: see `CachedResult`
     key_digest: Annotated[int, Since(12)] = 0  # of the key and dependencies of a result to or from the cache
     is_permanent: Annotated[bool, Since(13)] = False  # another attempt cannot fix `error`
+    heartbeat: Annotated[LastHeartbeat | None, Since(13)] = None  # of an unsuccessful attempt
 
 
 class AttemptId(NamedTuple):

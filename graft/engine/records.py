@@ -323,6 +323,7 @@ class Run(Record):
     closed_signals: tuple[ClosedSignal, ...] = ()
     replies: int = 0  # increases whenever the outcome of a request may have changed
     shared_pools: tuple[PoolDeclaration, ...] = ()  # see `graft.engine.scheduler.shared_pools`
+    contested_signal: str = ""  # the first signal that several of its flows have waited for at once
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -482,6 +483,15 @@ class Peer(NamedTuple):
     topic: int = END_TOPIC
 
 
+class LastHeartbeat(NamedTuple):
+    """The value of the last heartbeat of an unsuccessful attempt, from which the step's next attempt can resume."""
+
+    # The generation of the run in which the attempt started. In a later one, the step may have other code or inputs.
+    generation: int
+    # JSON.
+    value: bytes
+
+
 class Step(Record):
     """One instance of a node, identified by its scope and ordinal.
 
@@ -555,6 +565,7 @@ class Step(Record):
     peer: Peer | None = None
     is_flow_key: bool = False  # of a call: `concurrency_key` is that of the flow that it calls
     node_key: str = ""  # with `is_flow_key`: the key of its node, which it has acquired first and holds until it ends
+    heartbeat: LastHeartbeat | None = None  # only until the step finishes
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

@@ -521,6 +521,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     run a `once` step a second time.
     """
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
+    step.heartbeat = command.heartbeat or step.heartbeat
     # These error types have a meaning only in the run of an app (`graft.plan.apps`).
     error_type = command.error.type if step.release and command.error is not None else ""
     is_refused = command.status == "failed" and error_type == REPLAY
@@ -534,6 +535,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         finish(s, step, step.ending or "cancelled", step.reason, error=_cause(command))
     elif command.status == PARTLY_UNDONE:
         step.attempt, step.lost, step.error = 0, 0, None  # each item has its own retry budget
+        step.heartbeat = None
         step.cleared = 0
         s.move(step, "lose", "undid an item that a retry or an upgrade replaced")
         _join_queue(s, step)
@@ -592,6 +594,8 @@ def _defer(s: State, step: Step, error: ErrorRecord | None) -> None:
 def _mark_uncertain(s: State, step: Step, error: ErrorRecord) -> None:
     """Mark a `once` step as uncertain. It has no deadline until it is resolved."""
     step.error, step.deadline = error, 0
+    # It runs again only if it has had no effect, so there will be nothing to resume.
+    step.heartbeat = None
     s.move(step, "doubt", f"{UNCERTAIN_PREFIX}{error.type}: {error.title}"[:200])
     s.agenda.append((CHECK, step))
 
@@ -765,6 +769,7 @@ def end(
         shared_state.apply_update(s, step)  # an update from an earlier generation, now confirmed
     step.ended_wall = s.meta.clock
     step.due = step.deadline = step.wake = 0
+    step.heartbeat = None
     if error is None and status == "timed_out":
         error = errors.step_error(s, step, "timeout", TIMEOUT_TITLE)
     step.error = error

@@ -179,6 +179,15 @@ def check_signal_name(name: str | UUID) -> str:
     return name
 
 
+def contested_signal_warning(signal: str) -> str:
+    """Return the warning for a signal or a request that several flows of one run have waited for at once."""
+    noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
+    return (
+        f"several sub-flows of this run wait for the {noun} `{signal.removeprefix(REQUEST_PREFIX)}` at once, and it "
+        "goes to whichever has waited longest; start each as a run with `graft.astart`, or put an id in the name"
+    )
+
+
 def sending_command(run_id: str, signal: str, flags: str = "") -> str:
     """Return the command that sends what a wait is for: a signal or a request. `flags` starts with a space."""
     if signal.startswith(REQUEST_PREFIX):

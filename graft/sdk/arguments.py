@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Sequence
 from typing import Any
+from uuid import UUID
 
 import msgspec
 from attrs import frozen
@@ -19,6 +20,7 @@ from graft.app.current_namespace import current_namespace
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
+from graft.plan.calls import signal_text
 from graft.plan.peers import ALIAS_PREFIX
 from graft.values.json_data import to_json
 from graft_dsl.python.recording import in_async_flow, recording
@@ -104,8 +106,9 @@ def check_timeout(seconds: float | None) -> float | None:
     return seconds
 
 
-def message_of(name: str, data: Any, id: str | None, *, is_request: bool) -> Message:
+def message_of(name: str | UUID, data: Any, id: str | None, *, is_request: bool) -> Message:
     """Build a signal or a request that is safe to send again. Raises InvalidParams or TypeError."""
+    name = signal_text(name)
     if not (isinstance(name, str) and isinstance(id, str | None)):
         raise TypeError(f"the name and the id of a {'request' if is_request else 'signal'} must be strings")
     if not f"{name}{id}".isprintable():

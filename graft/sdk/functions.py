@@ -6,6 +6,7 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
+from uuid import UUID
 
 from attrs import evolve
 
@@ -190,7 +191,7 @@ async def astart(
 
 def signal_with_start(
     flow: Flow,
-    name: str,
+    name: str | UUID,
     payload: Any = None,
     /,
     *,
@@ -223,7 +224,7 @@ def signal_with_start(
 
 async def asignal_with_start(
     flow: Flow,
-    name: str,
+    name: str | UUID,
     payload: Any = None,
     /,
     *,

@@ -11,6 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+from uuid import UUID
 
 from graft.api import operations
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
@@ -157,7 +158,7 @@ class AsyncRun(Generic[R]):
             self._check_may_wait()
         return step or str(await self._call("pending_approval", self.id))
 
-    async def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
+    async def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal. See `Run.signal`."""
         await self._call(
             "submit", operations.Signal(self.id, name, to_json(data, "`data`"), id or secrets.token_hex(8))
@@ -332,7 +333,7 @@ class Run(Generic[R]):
         """Reject an approval, so that its step fails. Otherwise like `approve`."""
         complete(self._run.reject(step, reason=reason))
 
-    def signal(self, name: str, data: Any = None, *, id: str | None = None) -> None:
+    def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
         complete(self._run.signal(name, data, id=id))
 

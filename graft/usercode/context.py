@@ -64,6 +64,8 @@ class Context:
     traceparent: str = ""
     run_started_ms: int = 0
     _emit: Callable[[Any], None] = lambda chunk: None
+    _keep_heartbeat: Callable[[object], None] = lambda progress: None
+    _last_heartbeat: Callable[[], Any] = lambda: None
 
     @property
     def scratch(self) -> Path:
@@ -84,6 +86,15 @@ class Context:
         """
         return self._is_stopped()
 
+    @property
+    def last_heartbeat(self) -> Any:
+        """The last value that an earlier attempt of this step passed to `heartbeat`, in its JSON form, or None.
+
+        A retry can resume from it. It may be an older value or None, as after a crash, so the work that follows it
+        must be safe to repeat.
+        """
+        return self._last_heartbeat()
+
     def log(self, *parts: object) -> None:
         """Write a line to the step's log, joining `parts` with spaces like `print`."""
         self._log(" ".join(map(str, parts)))
@@ -95,8 +106,11 @@ class Context:
         does nothing. It can be called from any thread, at any rate.
 
         Args:
-            progress: A value to display as the step's progress. If omitted, the previous one remains.
+            progress: A value to display as the step's progress. If omitted, the previous one remains. A retry reads it
+                as `last_heartbeat`, if it can be converted to at most 4 KiB of JSON and contains no secret.
         """
+        if progress is not None:
+            self._keep_heartbeat(progress)
         self._beat("" if progress is None else str(progress))
 
     def emit(self, chunk: Any) -> None:

@@ -92,6 +92,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     flow: str = ""  # in an app: the name of the run's flow
     is_awaited: bool = False  # an async flow gets its result or its exception
     forward_log: Callable[[bytes], None] | None = None  # receives its log's lines instead of a file, on any thread
+    last_heartbeat: bytes | None = None  # the JSON value that an earlier attempt has left for it
+    generation: int = 0  # of the run; set only on the member
 
     @property
     def is_restart(self) -> bool:
@@ -130,11 +132,18 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     dependencies: KeyParts = ()  # of the result to cache
     key_digest: int = 0  # of a reused result
     is_permanent: bool = False  # another attempt cannot fix `error`
+    heartbeat: bytes | None = None  # the JSON value of an unsuccessful attempt's last heartbeat
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""
         results = (self.value, self.state, self.adds) if self.status in ("succeeded", SUSPENDED) else (self.value,)
         return {sha256 for data in (self.artifacts, *results) if data for sha256 in stored_hashes(data)}
+
+    def with_heartbeat(self, value: bytes | None) -> Outcome:
+        """Add the value of the attempt's last known heartbeat, unless it has succeeded or reported one itself."""
+        if value is None or self.status == "succeeded" or self.heartbeat is not None:
+            return self
+        return replace(self, heartbeat=value)
 
     @property
     def is_only_a_value(self) -> bool:

@@ -12,7 +12,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from graft.errors import ExpressionError, StoreReadOnly
+from graft.errors import ExpressionError, StoreReadOnly, UsageError
 from graft.plan import ErrorRecord, Node, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
@@ -36,7 +36,7 @@ from graft.worker.failures import (
 )
 from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
-from graft.worker.heartbeat import MAX_TEXT, HeartbeatMonitor, ProgressNote
+from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
@@ -102,6 +102,8 @@ class RunningAttempt:
         self.python_step: PythonStep | None = None  # Python steps only
         self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
         self.heartbeat: HeartbeatMonitor | None = None  # steps with `heartbeat` only
+        self.heartbeat_value: bytes | None = None  # the JSON that its next attempt gets
+        self._has_warned_of_heartbeat = False
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
         self._warning = ""  # the first
@@ -276,6 +278,39 @@ class RunningAttempt:
             if self._pauses:  # a late heartbeat must not restart the timer
                 self.heartbeat.pause()
 
+    def keep_heartbeat(self, progress: object) -> None:
+        """Keep the value of a heartbeat for the next attempt. Thread-safe.
+
+        A value that cannot be kept is not an error, since it may be meant only for display. It is never truncated or
+        redacted either, because the next attempt would resume from the wrong position.
+        """
+        if self.assignment.node.heartbeat_ms is None:
+            return
+        try:
+            self.heartbeat_value = self._encode_heartbeat(progress)
+        except UsageError as error:
+            if not self._has_warned_of_heartbeat:
+                self._has_warned_of_heartbeat = True
+                self.log.note(f"{WARNING_PREFIX}{error.message}, so a retry gets an earlier value or None")
+
+    def _encode_heartbeat(self, progress: object) -> bytes:
+        """Return the JSON of a heartbeat's value. Raises UsageError."""
+        subject = "the value of a heartbeat"
+        data = encode_json(progress, subject)
+        if len(data) > MAX_VALUE_BYTES:
+            raise UsageError(f"{subject} has {len(data)} bytes, and the limit is {MAX_VALUE_BYTES}")
+        if self.redact_result(data) != data:
+            raise UsageError(f"{subject} contains a secret")
+        return data
+
+    def last_heartbeat(self) -> Any:
+        """Return the value that an earlier attempt has left, or None."""
+        if self.assignment.node.heartbeat_ms is None and not self._has_warned_of_heartbeat:
+            self._has_warned_of_heartbeat = True
+            self.warn('`ctx.last_heartbeat` is always None without the step option `heartbeat`: set `heartbeat="1m"`')
+        data = self.assignment.last_heartbeat
+        return None if data is None else msgspec.json.decode(data)
+
     @property
     def progress(self) -> ProgressNote | None:
         """The latest reported progress, redacted."""
@@ -283,7 +318,7 @@ class RunningAttempt:
         return latest and self._redact_progress(latest)
 
     def _redact_progress(self, progress: ProgressNote) -> ProgressNote:
-        return ProgressNote(self.redact(progress.text)[:MAX_TEXT], progress.at)
+        return ProgressNote(self.redact(progress.text)[:MAX_TEXT], progress.at, self.heartbeat_value)
 
     def evaluate(self, tree: Tree) -> Any:
         """Evaluate an input. Raises StepFailure of type `expression`."""

@@ -1,6 +1,10 @@
 """Heartbeat monitoring and progress reports.
 
 Recording a heartbeat never blocks. Progress reports are rate-limited, and are not replicated.
+
+The value of a Python step's last heartbeat is for its next attempt. It travels in the outcome of an unsuccessful
+attempt, so it costs no log entry of its own. It is also part of each report, from which the member completes the
+outcome of an attempt whose process was killed or lost.
 """
 
 from __future__ import annotations
@@ -18,16 +22,18 @@ from graft.safe_text import one_line
 
 MAX_TEXT: Final = 200  # characters in a progress message
 MAX_PARTIAL: Final = 4096  # bytes in an incomplete line
+MAX_VALUE_BYTES: Final = 4096  # of the JSON that the next attempt gets
 REPORT_SECONDS: Final = 0.25  # minimum interval between reports
 TRANSIT_SECONDS: Final = 0.05  # allowance for a heartbeat in transit
 STALL_SECONDS: Final = 0.5  # waking up this late means that the whole process was stalled
 
 
 class ProgressNote(msgspec.Struct, frozen=True):
-    """An attempt's latest progress message, and its time in Unix milliseconds."""
+    """An attempt's latest progress message, its time in Unix milliseconds, and the JSON value for a retry."""
 
     text: str
     at: int
+    value: bytes | None = None
 
 
 def wall_ms() -> int:

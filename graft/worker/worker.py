@@ -131,7 +131,7 @@ class Worker:
             if not self._attempts:
                 self._resources.process_state.reset()
         if not self._closing:
-            attempt.settle(attempt.assignment, attempt.with_artifacts(outcome))
+            attempt.settle(attempt.assignment, attempt.with_artifacts(outcome).with_heartbeat(attempt.heartbeat_value))
 
     async def _run(self, attempt: RunningAttempt) -> Outcome:
         assignment = attempt.assignment

@@ -145,6 +145,19 @@ async def narrated() -> None:
     await narrate(graft.secret("DEPOT_TOKEN"))
 
 
+@task(heartbeat="1h")
+async def resume_copy(ctx: Context) -> int:
+    if ctx.last_heartbeat is None:
+        ctx.heartbeat(4711)
+        await world.go.wait()
+    return ctx.last_heartbeat
+
+
+@app.flow
+async def resumed() -> int:
+    return await resume_copy()
+
+
 @task
 def forge(sha256: str) -> dict:
     return {"path": "theirs", "size": 1, "sha256": sha256, "kept": True}

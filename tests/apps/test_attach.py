@@ -243,6 +243,23 @@ async def test_cancelled_steps_move_without_counting_as_lost(tmp_path):
         assert await result_of(client, run_id) == 1
 
 
+@pytest.mark.parametrize("is_cut_off", [False, True], ids=["leaves", "is cut off"])
+async def test_the_last_heartbeat_moves_to_another_worker(tmp_path, is_cut_off):
+    async with open_site(tmp_path) as (member, client, workers), open_proxy(member.address) as proxy:
+        worker = await workers.start(member.connect(proxy.address))
+        run_id = await client.start_flow("resumed")
+        await until(lambda: client.progress(run_id))
+        if is_cut_off:
+            proxy.held = True
+            proxy.cut()
+        else:
+            await worker.leave(0)
+        await workers.start(member.connect())
+        assert await result_of(client, run_id) == 4711
+        proxy.release()
+        await worker.leave(0)
+
+
 async def test_attempts_are_not_returned_in_a_loop_while_the_slots_are_being_withdrawn(tmp_path):
     async with open_site(tmp_path) as (member, client, workers):
         worker = await workers.start(member.connect())

@@ -66,6 +66,10 @@ def until_file(ctx, path, text):
         ctx.heartbeat(text)
         time.sleep(0.02)
 
+def advances(ctx):
+    ctx.heartbeat({"row": ctx.last_heartbeat["row"] + 1})
+    raise ConnectionError
+
 def hold_the_interpreter(ctx):
     import ctypes
     ctx.heartbeat("into C")
@@ -305,3 +309,24 @@ async def test_supervisor_crash_loses_a_heartbeating_attempt(tmp_path: Path) -> 
         assert worker.supervisor_pid is not None
         os.kill(worker.supervisor_pid, signal.SIGKILL)
         assert (await pending.wait()).status == "lost"
+
+
+# The value for the next attempt
+
+
+@everywhere
+@pytest.mark.parametrize("isolation", ["thread", "process"])
+async def test_a_failed_attempt_reads_and_leaves_a_value(steps: Bench, isolation: str) -> None:
+    assignment = steps.assign(PythonAction("beating:advances", const({}), isolation), heartbeat_ms=HOUR_MS)
+    outcome = await steps.start(replace(assignment, last_heartbeat=b'{"row":7}')).wait()
+    assert (outcome.status, outcome.heartbeat) == ("failed", b'{"row":8}')
+
+
+@everywhere
+async def test_a_killed_process_leaves_its_last_reported_value(steps: Bench, clock: MockClock) -> None:
+    action = PythonAction("beating:silent", const({"text": "row 7"}), "process")
+    pending = steps.start(steps.assign(action, heartbeat_ms=HOUR_MS))
+    await until(lambda: [progress.text for _, progress in steps.worker.progress(1)] == ["row 7"])
+    await advance(steps, 2 * HOUR_SECONDS)
+    outcome = await pending.wait()
+    assert (outcome.status, outcome.heartbeat) == ("timed_out", b'"row 7"')

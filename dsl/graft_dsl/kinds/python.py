@@ -33,6 +33,14 @@ def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
             checks.typing.type_of(block, node, arguments)
         return "any"
     parameters = {name: (type_, required) for name, type_, required in signature.params}
+    if node.keys.get("async_flow") and signature.context is not None:
+        checks.flow.report.error(
+            "GR302",
+            f"an async flow cannot take {quoted(signature.context)}: only a task gets a `Context`",
+            node.at,
+            suggestion="remove it, and read the id of the run from `graft.info().run_id`",
+        )
+        return "any"
     check_arguments(
         checks, block, node, parameters, signature.accepts_any, quoted(target), is_wrapped=signature.is_wrapped
     )

@@ -298,6 +298,7 @@ class PlayedWorld(CaseWorld):
             or (self._is_real and (settings is None or (settings.returns is None and not settings.model)))
         )
         attempt = InlineAttempt(assignment) if is_real else attempt
+        mocked.heartbeat_value = lambda: attempt.heartbeat_value
         try:  # twice, because the function may mutate its arguments
             (recorded, _), (bound, context) = (run_inline(bind_arguments(attempt, action, function)) for _ in "ab")
         except StepFailure:

@@ -20,7 +20,7 @@ from graft.async_flows.specs import PeerCall, StartableFlow
 from graft.async_flows.steps import check_awaited
 from graft.errors import InvalidParams, UsageError
 from graft.plan.actions import PeerOperation
-from graft.plan.calls import SIGNAL_NAME, SIGNAL_NAME_RULE, signal_text
+from graft.plan.calls import check_signal_name
 from graft.plan.peers import ALIAS_PREFIX, PARAM_PREFIX
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.references import Reference
@@ -150,11 +150,8 @@ def close_signal(name: str | UUID) -> Awaitable[None]:
                 batch.append(await signal("item", timeout=0))
     """
     loop = calling_loop("graft.close_signal")
-    text = signal_text(name)
-    if not (isinstance(text, str) and SIGNAL_NAME.fullmatch(text)):
-        raise UsageError(f"{text!r:.80} is not a valid name for a signal", hint=f"use {SIGNAL_NAME_RULE}")
     # A member of a string enum is stored as its value.
-    text = str.__str__(text)
+    text = str.__str__(check_signal_name(name))
     return PeerStep(loop, "graft.close_signal", f"close_{text}", PeerCall("close", name=text), {})
 
 

@@ -91,6 +91,8 @@ def render_event(event: EventView, line: Line, idle: Idle = (), *, verbose: bool
     what = event.what
     if event.path == "" and what in FINAL:  # shown in the summary
         return None
+    if event.path == "" and event.reason.startswith(WARNING_PREFIX):
+        return [(event.reason, "yellow")]
     if not verbose and _is_minor(event, line):
         return None
     spans: list[Span] = [(formatting.status_label(what), styles.style(what))]

@@ -275,4 +275,4 @@ class AppWorkers(Stage, MemberObserver):
         del self._attempts[identity]
         self._dequeue(attempt)
         if self.host.attempts.is_serving:
-            attempt.settle(attempt.assignment, outcome)
+            attempt.report(outcome)

@@ -175,6 +175,7 @@ class Assigner:
             lookup=Lookup(self._values, run_no, scope_no, ordinal, key),
             idempotency_key=key,
             app=self._release_of(run, effect),
+            last_heartbeat=self._last_heartbeat(run, effect),
             recall=cache_lookup(self._view, state, self.needed_keys, last.node, effect.key, path),
         )
 
@@ -228,7 +229,16 @@ class Assigner:
             is_call=graph.is_async or (is_check and bool(scope.template)),
             app=self._release_of(run, effect),
             flow=unqualified(run.name),
+            last_heartbeat=self._last_heartbeat(run, effect),
+            generation=run.generation,
         )
+
+    def _last_heartbeat(self, run: Run, effect: StartAttempt) -> bytes | None:
+        """Return the value that an earlier attempt of the step has left in this generation of the run."""
+        step = self._engine.state.steps.get(effect.key)
+        if step is None or step.heartbeat is None or step.heartbeat.generation != run.generation:
+            return None
+        return step.heartbeat.value
 
     def _release_of(self, run: Run, effect: StartAttempt) -> AppRelease | None:
         """Return the release that an attempt of an app's run has started on. The run may have moved since."""

@@ -37,7 +37,7 @@ from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.orders import DetachJob, Order, RunAttempt, StopAttempt, SubmitCommand
 from graft.engine.jobs import DETACHED
-from graft.engine.records import JobRecord
+from graft.engine.records import JobRecord, LastHeartbeat
 from graft.engine.registries.cache import key_digest
 from graft.ids import StepKey
 from graft.interfaces import Counter
@@ -276,6 +276,8 @@ class Attempts:
             outcome = _downgrade_to_failure(outcome, version)
         if outcome.is_permanent and version < AttemptSettled.field_versions["is_permanent"]:
             outcome = replace(outcome, is_permanent=False)
+        if outcome.heartbeat is not None and (assignment.job or version < AttemptSettled.field_versions["heartbeat"]):
+            outcome = replace(outcome, heartbeat=None)
         if outcome.cache_key or outcome.key_digest:
             outcome = self._with_needed_keys(assignment, outcome, version)
         if outcome.adds is not None:
@@ -337,6 +339,7 @@ class Attempts:
             dependencies=outcome.dependencies if outcome.cache_key else (),
             key_digest=outcome.key_digest,
             is_permanent=outcome.is_permanent,
+            heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )
 

@@ -37,9 +37,9 @@ from graft.engine.scheduler import fairness
 from graft.engine.state import State, Timer
 from graft.ids import StepKey
 from graft.plan.actions import WaitAction
-from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.calls import REQUEST_PREFIX, contested_signal_warning
 from graft.plan.quantities import render_duration
-from graft.statuses import APPROVAL, NO_ANSWER, SIGNAL
+from graft.statuses import APPROVAL, NO_ANSWER, SIGNAL, WARNING_PREFIX
 
 MAX_BUFFERED: Final = 1000  # buffered answers per run
 MAX_REASON: Final = 400  # characters that describe a signal that was set aside
@@ -90,12 +90,37 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     s.listen(step)
     if not action.signal:
         s.call_hook("waiting", run, step)
+    elif s.meta.rules >= 10 and not run.contested_signal:
+        _warn_if_contested(s, run, step, action.signal)
     if is_continued:
         _continue_timeout(s, step)
     else:
         _start_timeout(s, step)
     if s.meta.rules >= 10 and 0 < step.wake <= s.meta.wall:
         s.agenda.append((steps.EXPIRE, step))
+
+
+def _warn_if_contested(s: State, run: Run, step: Step, signal: str) -> None:
+    """Record a warning if another flow of the run waits for the same signal, since a sender cannot choose among them.
+
+    It is enough to look at the longest waiter: until the first warning, all waiters belong to one flow.
+    """
+    first = s.listeners.first(run.no, signal)
+    if first is None or first[1] == step.scope:
+        return
+    if _enclosing_flow(s, s.steps[first]) == _enclosing_flow(s, step):
+        return
+    s.edit(run)
+    run.contested_signal = signal
+    s.record_event(run.no, 0, NONE, "answered", WARNING_PREFIX + contested_signal_warning(signal), run.generation)
+
+
+def _enclosing_flow(s: State, step: Step) -> int:
+    """Return the number of the scope that runs the body of a step's flow or sub-flow."""
+    scope = s.scope_of(step)
+    while scope.parent_scope != NONE and not (scope.kind == "body" and s.graph_of(scope).block.kind == "flow"):
+        scope = s.scopes[scope.run, scope.parent_scope]
+    return scope.no
 
 
 def _set_aside(s: State, step: Step, description: str) -> None:

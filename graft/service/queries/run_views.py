@@ -377,6 +377,7 @@ class TreeBuilder:
             added=tuple(self.added()),
             upgrades=len(run.previous_plans),
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
+            contested_signal=run.contested_signal,
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),
             left_out=self._omitted.get(0, 0),
             exception=self._values.raised(run.no, error),

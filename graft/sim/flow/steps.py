@@ -279,6 +279,7 @@ class MockAttempt:
         outlasts_stop: True if it ignores cancellation.
         outcome: What a function has returned or raised in place of the mock.
         is_activation: It only runs the function of an async flow.
+        heartbeat_value: Returns the value of the last heartbeat that such a function has sent.
     """
 
     process: AttemptHost
@@ -294,6 +295,7 @@ class MockAttempt:
     outlasts_stop: bool = False
     outcome: Outcome | None = None
     is_activation: bool = False
+    heartbeat_value: Callable[[], bytes | None] = lambda: None
 
     @property
     def id(self) -> str:
@@ -574,7 +576,7 @@ class MockWorker:
             self.observer.cache_hit(attempt, outcome.source)
         elif not attempt.is_activation:
             self.observer.attempt_finished(attempt, outcome.status, outcome.error)
-        process.run_callback(process.settled, assignment, outcome)
+        process.run_callback(process.settled, assignment, outcome.with_heartbeat(attempt.heartbeat_value()))
 
     # Results
 

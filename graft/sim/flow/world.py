@@ -66,7 +66,7 @@ from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, WHEN_FALSE
+from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, WARNING_PREFIX, WHEN_FALSE
 
 if TYPE_CHECKING:
     from graft.sim.in_process.histories import History, Problem
@@ -559,6 +559,8 @@ class FlowWorld:
     def _run_changed(self, process: FlowMember, record: Run, status: str, reason: str) -> None:
         run = next(run for run in self.runs if run.start.id == record.id)
         run.no = record.no
+        if reason.startswith(WARNING_PREFIX):
+            self.log(reason)
         if status in FINAL and self.takes_turns and not run.is_finished:
             for later in self.runs[self.runs.index(run) + 1 :][:1]:
                 self._start(later)

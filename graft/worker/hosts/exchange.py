@@ -34,6 +34,12 @@ class SentAttempt:
         self.emitted_bytes = 0
         self.is_waiting = False  # timeouts are paused while its files are prepared
 
+    def report(self, outcome: Outcome) -> None:
+        """Settle the attempt. If its process could not pass on its last heartbeat, use the last reported one."""
+        if self.progress is not None:
+            outcome = outcome.with_heartbeat(self.progress.value)
+        self.settle(self.assignment, outcome)
+
 
 A = TypeVar("A", bound=SentAttempt)
 M = TypeVar("M")
@@ -110,9 +116,10 @@ class AttemptSender(Generic[A, M]):
                 outcome = wire.validate_outcome(outcome, attempt.assignment)
                 del self.attempts[number]
                 self._settle(attempt, outcome)
-            case wire.Heartbeat(number, text, wall_ms):
+            case wire.Heartbeat(number, text, wall_ms, value):
+                wire.check_heartbeat(value)
                 attempt = self._attempt(number)
-                attempt.progress = ProgressNote(text, wall_ms)
+                attempt.progress = ProgressNote(text, wall_ms, value)
                 self.on_progress(attempt, attempt.progress)
             case wire.Chunks(number, chunks) if emit := (attempt := self._attempt(number)).assignment.emit:
                 attempt.emitted_bytes = wire.check_chunks(chunks, attempt.emitted_bytes)
@@ -159,7 +166,7 @@ class AttemptReceiver:
         return wire.read_start(start, node, programs, look_up, on_waiting, partial(self._emit, start.number))
 
     def report_progress(self, number: int, progress: ProgressNote) -> None:
-        self._send(wire.Heartbeat(number, progress.text, progress.at))
+        self._send(wire.Heartbeat(number, progress.text, progress.at, progress.value))
 
     def finish(self, number: int, outcome: Outcome) -> bytes:
         """Forget an attempt, and return the frame that settles it."""

@@ -402,7 +402,7 @@ class HostedWorker:
         if attempt.cancelled and attempt.host is None:
             group.drop_cancelled(attempt)
         if not self._closing:
-            attempt.settle(attempt.assignment, outcome)
+            attempt.report(outcome)
         self._wake(group)
 
     # Host lifecycle
@@ -601,6 +601,7 @@ async def _when_ready(group: HostGroup, host: HostProcess, starting: trio.Cancel
 def _record_heartbeat(attempt: HostedAttempt, progress: ProgressNote) -> None:
     attempt.heartbeat_at = trio.current_time()
     if attempt.observer is not None:
+        attempt.observer.heartbeat_value = progress.value
         attempt.observer.beat(progress.text)
 
 

@@ -44,6 +44,8 @@ LEFTOVER_SECONDS = 2.0  # time for its supervisor to kill its processes
 class AttemptObserver(Protocol):
     """The part of a `RunningAttempt` that follows its function into another process."""
 
+    heartbeat_value: bytes | None
+
     def suspend_timeout(self) -> None: ...
 
     def start_timeout(self) -> None: ...

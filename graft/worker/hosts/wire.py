@@ -45,7 +45,7 @@ from graft.statuses import SUSPENDED
 from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Outcome
 from graft.worker.chunks import counted_size
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
-from graft.worker.heartbeat import MAX_TEXT
+from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES
 from graft.worker.processes.supervisor import take_frames, to_frame
 from graft.worker.settings import WorkerSettings
 from graft.worker.workspace import Workspace
@@ -124,6 +124,7 @@ class Start(Message, frozen=True):
     may_emit: bool = False
     flow: str = ""
     is_awaited: bool = False
+    last_heartbeat: bytes | None = None
 
 
 class Cancel(Message, frozen=True):
@@ -172,10 +173,13 @@ class Pong(Message, frozen=True):
     sequence: int
 
 
-class Heartbeat(Message, frozen=True):
+class Heartbeat(Message, frozen=True, omit_defaults=True):
+    """A progress report. Jobs send it without `value`, which members of earlier releases would reject."""
+
     number: int
     text: Annotated[str, Meta(max_length=MAX_TEXT)]
     wall_ms: Annotated[int, Meta(ge=0, lt=MAX_MILLISECONDS)]
+    value: bytes | None = None  # JSON
 
 
 class Chunks(Message, frozen=True):
@@ -292,6 +296,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         raise ProtocolError("a malformed list of artifacts")
     if outcome.lacks and (status == "succeeded" or not HASH.fullmatch(outcome.lacks)):
         raise ProtocolError("a malformed hash")
+    check_heartbeat(outcome.heartbeat)
     if status == "succeeded":
         _check_success(outcome, assignment)
         return outcome
@@ -326,6 +331,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         adds=activation,
         lacks=outcome.lacks,
         is_permanent=outcome.is_permanent,
+        heartbeat=outcome.heartbeat,
     )
 
 
@@ -365,6 +371,12 @@ def check_chunks(chunks: Sequence[bytes], earlier_bytes: int) -> int:
     for chunk in chunks:
         _parse_json(chunk, MAX_CHUNK_BYTES)
     return size
+
+
+def check_heartbeat(value: bytes | None) -> None:
+    """Raise ProtocolError for an invalid value of a heartbeat."""
+    if value is not None:
+        _parse_json(value, MAX_VALUE_BYTES)
 
 
 def check_cache_key(key: KeyParts) -> None:

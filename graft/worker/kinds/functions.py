@@ -436,4 +436,6 @@ async def make_context(attempt: RunningAttempt) -> Context:
         assignment.traceparent,
         run_started_ms=assignment.run_started_ms,
         emit=attempt.open_stream(),
+        keep_heartbeat=attempt.keep_heartbeat,
+        last_heartbeat=attempt.last_heartbeat,
     )
