@@ -14,8 +14,8 @@ The arguments and the result depend on the operation. All ids and aliases are wi
     start       START                                     the id
     run         START                                     the outputs, as they are stored
     signal      `id` or START, and MESSAGE                the id
-    request     `id` or START, and MESSAGE                the reply
-    find        `id` or `alias`                           a table with `id` and `flow`
+    request     as `signal`, optionally `poll`            the reply
+    find        `id` or `alias`, optionally `flow`        a table with `id` and `flow`
     result      `id`, optionally `poll`                   the outputs, as they are stored
     state       `id`, optionally `after` and `poll`       a table with the fields of `PublishedView`
     cancel      `id`, optionally `reason`                 None
@@ -23,7 +23,8 @@ The arguments and the result depend on the operation. All ids and aliases are wi
 
 START is an action with `plan` or `flow`, optionally `id` or `alias`, and an argument `PARAM_PREFIX + NAME` for each
 given param. MESSAGE is `name`, `data`, and optionally `message_id`. Params and data are JSON in stored form, and a
-param may also be spilled. With `poll`, the step fails with `PENDING` instead of waiting.
+param may also be spilled. With `poll`, the step fails with `PENDING` instead of waiting. With `flow`, it fails
+unless the run belongs to the flow of that name.
 
 A step that fails has one of the error types below, with the hint as its detail. Its `PageEntry.value` is a
 `PeerFailure`.
@@ -42,6 +43,9 @@ PEERS_SINCE: Final = 13
 
 PARAM_PREFIX: Final = "param."
 """The prefix of the arguments that are params of the run to start."""
+
+EXACT_PREFIX: Final = "exact."
+"""The prefix of a second form of a param, for a deployed flow. It is used if an async function gets it unvalidated."""
 
 ALIAS_PREFIX: Final = "@"
 """The prefix that makes the name of a run an alias, in commands and routes. No id starts with it."""

@@ -5,63 +5,77 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextvars import Context
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from attrs import evolve
 
 from graft.async_flows.services import Services, StartedFlow
 from graft.async_flows.specs import StartableFlow
-from graft.errors import InvalidParams
-from graft.plan import Block, Param, Plan
-from graft.plan.python_types import ANY
+from graft.plan import Block, Node, Param, Plan
+from graft.plan.actions import PythonAction
+from graft.plan.calls import FUNCTION_NAME
+from graft.plan.peers import EXACT_PREFIX, PARAM_PREFIX
 from graft.plan.tags import escape_input
 from graft.sdk.messages import Program
-from graft.sdk.params import convert_params
+from graft.sdk.params import ConvertedParams, convert_params
 from graft_dsl.python.steps import FlowFunction
 
+_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
 
-def submitted_params(
-    flow: StartableFlow,
-    started: StartedFlow | None,
-    stored: dict[str, Any],
-    secrets: Collection[str],
-    services: Services,
+
+def arguments_for_compiled(
+    flow: StartableFlow, started: StartedFlow, stored: dict[str, Any], secrets: Collection[str], services: Services
 ) -> dict[str, Any]:
-    """Return the params to submit, without defaults. Raises InvalidParams.
+    """Return the arguments that submit the `stored` params, without defaults. Raises InvalidParams.
 
-    Args:
-        started: The compiled `flow`, or None for a deployed one.
-        stored: The exact params.
-        secrets: The names of the further params, which are read from secret params of the starter.
+    `secrets` names the further params, which are read from secret params of the starter.
     """
-    if started is None:
-        # Only the leader knows the types, and checks them.
-        params = tuple(Param(name, "any") for name in stored)
-        plan = Plan(str(flow), (Block("flow", str(flow), (), params=params),))
-    else:
-        plan = _without_params(started.plan, secrets)
-    types = ANY if started is None else started.param_types
-    program = Program(plan, Path(), None, None, is_object=isinstance(flow, FlowFunction), param_types=types)
-    # The flow has made these itself, so they may be pickles.
+    plan = _without_secrets(started.plan, secrets)
+    is_object = isinstance(flow, FlowFunction)
+    program = Program(plan, Path(), None, None, is_object, param_types=started.param_types)
+    return _submitted(_convert(program, flow, stored, services), stored)
+
+
+def arguments_for_deployed(name: str, stored: dict[str, Any], services: Services) -> dict[str, Any]:
+    """Return the arguments that submit the `stored` params to a deployed flow. Raises InvalidParams.
+
+    Only the leader has its plan. So the params are converted for both kinds of flow, and the leader chooses.
+    """
+    params = tuple(Param(param, "any") for param in stored)
+
+    def convert(nodes: tuple[Node, ...]) -> ConvertedParams:
+        plan = Plan(name, (Block("flow", name, nodes, params=params),))
+        return _convert(Program(plan, Path(), None, None, is_object=False), name, stored, services)
+
+    arguments = _submitted(convert(()), stored)
+    for param, value in convert((_FUNCTION,)).typed.items():
+        if value != arguments[PARAM_PREFIX + param]:
+            arguments[EXACT_PREFIX + param] = value
+    return arguments
+
+
+def _convert(program: Program, flow: StartableFlow, stored: dict[str, Any], services: Services) -> ConvertedParams:
+    # The flow has encoded these itself, so they may be pickles.
     decoder = services.decoder(True)
     values = {name: decoder.decode(value) for name, value in stored.items()}
     # A `def` flow may be traced, and its calls must not become steps of the running flow.
     converted = Context().run(convert_params, program, flow, values, services.payloads, checks_early=False)
     if converted.error is not None:
         raise converted.error
-    return {
-        name: converted.typed[name] if name in converted.typed else escape_input(converted.forms[name])
-        for name in stored
-    }
+    return converted
 
 
-def _without_params(plan: Plan, secrets: Collection[str]) -> Plan:
-    """Remove the params that get a secret. Raises InvalidParams if one would store it in plain text."""
-    params = []
-    for param in plan.root.params:
-        if param.name not in secrets:
-            params.append(param)
-        elif not param.secret:
-            problem = f"the param `{param.name}` of the flow `{plan.name}` gets a secret, but is not secret"
-            raise InvalidParams(problem, hint="declare it with `Param(secret=True)`")
-    return evolve(plan, blocks=(evolve(plan.root, params=tuple(params)), *plan.blocks[1:]))
+def _submitted(converted: ConvertedParams, names: Collection[str]) -> dict[str, Any]:
+    arguments = {}
+    for name in names:
+        if name in converted.typed:
+            arguments[PARAM_PREFIX + name] = converted.typed[name]
+        else:
+            arguments[PARAM_PREFIX + name] = escape_input(converted.forms[name])
+    return arguments
+
+
+def _without_secrets(plan: Plan, secrets: Collection[str]) -> Plan:
+    """Remove the params that get a secret. The leader checks those."""
+    params = tuple(param for param in plan.root.params if param.name not in secrets)
+    return evolve(plan, blocks=(evolve(plan.root, params=params), *plan.blocks[1:]))

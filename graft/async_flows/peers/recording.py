@@ -24,6 +24,7 @@ from graft_dsl.grammar.names import FLOW_NAME
 from graft_dsl.python.steps import FlowFunction
 
 MAX_CACHED: Final = 256  # templates
+_encode: Final = msgspec.json.Encoder().encode
 
 
 def describe_operation(call: StepCall, target: PeerCall, services: Services) -> tuple[bytes, dict[str, Any]]:
@@ -51,7 +52,7 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
 
     started = None if _is_deployed(flow) else services.started_flow(flow)
     arguments = dict(call.arguments)
-    for name, value in _changed_params(call, flow, started, services).items():
+    for name, value in _derived_params(call, flow, started, services).items():
         arguments[DERIVED_PREFIX + name] = value
         trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)
     if started is None:
@@ -62,24 +63,23 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
     return action, arguments
 
 
-def _changed_params(
+def _derived_params(
     call: StepCall, flow: StartableFlow, started: StartedFlow | None, services: Services
 ) -> dict[str, Any]:
-    """Return the arguments for the params whose submitted form differs from their exact one. Raises InvalidParams."""
-    from graft.async_flows.peers.params import submitted_params  # lazy: it imports the library
+    """Return the arguments that submit the params, unless the call has them already. Raises InvalidParams."""
+    from graft.async_flows.peers import params  # lazy: it imports the library
 
-    stored = {
-        name.removeprefix(PARAM_PREFIX): value
-        for name, value in call.arguments.items()
-        if name.startswith(PARAM_PREFIX)
-    }
-    secrets = [name.removeprefix(PARAM_PREFIX) for name in call.spec.expressions]
-    changed = {}
-    for name, value in submitted_params(flow, started, stored, secrets, services).items():
-        # The JSON is compared, since Python takes 1, 1.0 and True for equal.
-        if msgspec.json.encode(value) != msgspec.json.encode(stored[name]):
-            changed[PARAM_PREFIX + name] = value
-    return changed
+    stored = {}
+    for name, value in call.arguments.items():
+        if name.startswith(PARAM_PREFIX):
+            stored[name.removeprefix(PARAM_PREFIX)] = value
+    if started is None:
+        submitted = params.arguments_for_deployed(str(flow), stored, services)
+    else:
+        secrets = [name.removeprefix(PARAM_PREFIX) for name in call.spec.expressions]
+        submitted = params.arguments_for_compiled(flow, started, stored, secrets, services)
+    # The JSON is compared, since Python takes 1, 1.0 and True for equal.
+    return {name: value for name, value in submitted.items() if _encode(value) != _encode(call.arguments.get(name))}
 
 
 def _is_deployed(flow: StartableFlow) -> bool:

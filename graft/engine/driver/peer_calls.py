@@ -33,7 +33,7 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import PlanGraph
 from graft.engine.operations.interaction import request_number
-from graft.engine.operations.peers import embedded_graph
+from graft.engine.operations.peers import NO_WAIT, embedded_graph
 from graft.engine.records import END_TOPIC, STATE_TOPIC, Peer, Run, answer_key, digest
 from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.ids import StepKey
@@ -42,10 +42,11 @@ from graft.namespaces import SEPARATOR, namespace_of, qualify, unqualified
 from graft.plan import ErrorRecord, Plan, peers
 from graft.plan.actions import PeerAction
 from graft.plan.apps import is_same_app
-from graft.plan.calls import REQUEST_PREFIX
-from graft.plan.peers import MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
-from graft.plan.spilled import MARK, is_spilled
+from graft.plan.calls import REQUEST_PREFIX, is_async
+from graft.plan.peers import EXACT_PREFIX, MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
+from graft.plan.spilled import MARK, is_spilled, with_json_forms
 from graft.plan.tags import escape_input, escape_json, exported
+from graft.plan.validators import validated_params
 from graft.statuses import FINAL
 
 MAX_TEXT: Final = 2000  # characters in an error's title, or the reason of a cancellation
@@ -139,6 +140,11 @@ class _Call:
         run = self._find()
         peer = self._peer = Peer(run.id, run.no)
         if operation == "find":
+            expected = self._text("flow")
+            if expected and expected != unqualified(run.name):
+                raise RunConflict(
+                    f"run {unqualified(run.id)} belongs to the flow {unqualified(run.name)}, not {expected}"
+                )
             return self._result(peer, _encode({"id": unqualified(run.id), "flow": unqualified(run.name)}))
         if operation == "state":
             return self._state(peer, run)
@@ -184,6 +190,11 @@ class _Call:
     def _attribution(self) -> str:
         return f"by run {unqualified(self._caller.id)}"
 
+    @property
+    def _seen(self) -> int:
+        """The `CallPeer.seen` of a command that has an effect."""
+        return NO_WAIT if self._arguments.get("poll") else 0
+
     def _unique_text(self) -> str:
         """Return 100 bits that identify the call in every replay, retry and restore."""
         key = self._calls.keys.for_peer_call(self._caller, self._values.paths.path(*self._key))
@@ -214,6 +225,10 @@ class _Call:
         graph, base, is_embedded = self._flow()
         plan = graph.plan
         given = self._given_params(plan)
+        if self._action.flow:
+            # The caller has no plan against which to check the values that it has spilled.
+            validate_params(plan, with_json_forms(given))
+            given |= self._exact_params(plan)
         params = validate_params(plan, given)
         alias = self._stored_name("alias")
         explicit_id = self._stored_name("id")
@@ -233,7 +248,7 @@ class _Call:
         start = PeerStart(graph.hash, stored, base, key, alias, is_embedded, self._calls.max_descendants)
         is_owned = self._action.operation == "run" and not (explicit_id or alias)
         peer = Peer(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
-        return self._new(peer=peer, start=start, message=message, value=self._immediate_result(peer))
+        return self._new(peer=peer, start=start, message=message, value=self._immediate_result(peer), seen=self._seen)
 
     def _flow(self) -> tuple[PlanGraph, str, bool]:
         """Return the plan and the base to start, and whether the plan is the action's own."""
@@ -264,6 +279,18 @@ class _Call:
                 self._check_has_no_secret(value, f"the param `{name}`", "declare that param as secret too")
             given[name] = value if is_spilled(value) else exported(value)
         return given
+
+    def _exact_params(self, plan: Plan) -> dict[str, Any]:
+        """Return the params that a deployed flow takes in their exact form."""
+        if not is_async(plan.root):
+            return {}
+        validated = validated_params(plan.root)
+        exact = {}
+        for param in plan.root.params:
+            value = self._arguments.get(EXACT_PREFIX + param.name)
+            if is_spilled(value) and not param.secret and param.name not in validated:
+                exact[param.name] = value
+        return exact
 
     def _generated_id(self, plan: Plan) -> str:
         name = re.sub(r"^[^A-Za-z0-9]+|[^A-Za-z0-9._-]", "", plan.name)[:150] or "run"
@@ -333,7 +360,9 @@ class _Call:
             check_data(node, message.signal, exported(self._arguments.get("data")))
         peer = peer._replace(topic=self._topic_after(message))
         follows_alias = bool(self._arguments.get("alias"))
-        return self._new(peer=peer, message=message, value=self._immediate_result(peer), follows_alias=follows_alias)
+        return self._new(
+            peer=peer, message=message, value=self._immediate_result(peer), follows_alias=follows_alias, seen=self._seen
+        )
 
     def _topic_after(self, message: FirstSignal | None) -> int:
         if message is None or self._action.operation != "request":

@@ -36,6 +36,9 @@ from graft.statuses import FINAL, PEER
 OBSOLETE: Final = "the step no longer awaits this command"
 MAX_REASON: Final = 200
 
+NO_WAIT: Final = -1
+"""The `CallPeer.seen` of a request that is sent without waiting. No version matches, so the leader is asked again."""
+
 # The rejections of a start which show that the leader's state was out of date.
 _STALE_START: Final = frozenset({admission.EXISTS, aliases.TAKEN, aliases.DELIVERED, NO_PLAN})
 _CODES: Final = {answers.CLOSED: ErrorCode.SIGNAL_CLOSED, answers.TOO_MANY: ErrorCode.MAILBOX_FULL}
@@ -90,7 +93,8 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     if command.start is not None:
         peer = _start(s, step, peer, command, handlers)
     elif command.message is not None:
-        seen = s.runs[peer.no].replies if peer.no in s.runs else 0
+        if seen != NO_WAIT and peer.no in s.runs:
+            seen = s.runs[peer.no].replies
         peer = _send(s, step, peer, command, handlers)
     elif command.cancel is not None:
         peer = _cancel(s, step, peer, command.cancel, handlers)
