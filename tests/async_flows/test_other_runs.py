@@ -12,7 +12,7 @@ import graft
 from graft import Param, flow, signal, sleep
 from graft.api.operations import DRY_RUN
 from graft.engine.operations import answers
-from graft.errors import ErrorCode, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import ErrorCode, InvalidFlow, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.statuses import PEER
 from graft.worker.python.flow_host import FlowHost
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
@@ -362,8 +362,13 @@ async def declines():
     await decline("visa")
 
 
-@flow(concurrency={"key": "only", "limit": 1, "on_conflict": "reject"})
+@flow(concurrency={"key": "only", "limit": 1, "when_full": "reject"})
 async def exclusive():
+    await signal("go")
+
+
+@flow(timeuot="1m")
+async def misspelled():
     await signal("go")
 
 
@@ -394,6 +399,8 @@ async def catches_refusals():
         await graft.astart("undeployed")
     with pytest.raises(UsageError, match=r"no file .*missing\.toml"):
         await graft.astart("missing.toml")
+    with pytest.raises(InvalidFlow, match="unknown key"):
+        await graft.astart(misspelled)
     with pytest.raises(InvalidParams, match="did you mean `value`"):
         await graft.astart(worker, {"valeu": "x"})
     with pytest.raises(RunConflict, match="itself"):

@@ -211,8 +211,8 @@ async def test_a_started_flow_has_the_settings_that_the_library_gives_it(local):
 GREETING = """\
 graft = 1
 name = "hello"
-params.who = "string"
-outputs.result = "{{ greet.out }} {{ params.who }}"
+params.who.type = "string"
+outputs.result = "${ greet.out } ${ params.who }"
 nodes.greet.run = "cat greeting.txt"
 """
 SCRIPT = """\
@@ -279,10 +279,9 @@ def test_an_app_starts_its_own_flows_plain_ones_and_those_of_another_app():
 
 
 BY_VALUE = """\
-import sys
 from dataclasses import dataclass
 import graft, pydantic
-from graft import flow, task
+from graft import arun, flow, task
 
 @dataclass
 class Point:
@@ -302,7 +301,7 @@ def declared(point: Point, scale: Scale) -> Point:
 @flow
 async def nested(point: Point, scale: Scale, depth: int) -> Point:
     if depth == 0:
-        return await graft.arun(declared, {"point": point, "scale": scale})
+        return await arun(declared, {"point": point, "scale": scale})
     result = await graft.arun(nested, {"point": await scaled(point, scale), "scale": scale, "depth": depth - 1})
     assert type(result) is Point
     return result

@@ -14,7 +14,7 @@ from graft.api.interaction import PublishedView, to_state
 from graft.async_flows.exceptions import from_record
 from graft.async_flows.specs import PeerCall, StartableFlow, StepSpec
 from graft.async_flows.values.flow_values import restore_flow_result, restore_unknown_result
-from graft.errors import InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import InvalidFlow, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.plan import ErrorRecord, peers
 from graft.plan.peers import PeerFailure
 from graft.usercode.replies import convert_reply, convert_state
@@ -24,11 +24,12 @@ from graft_dsl.python.steps import FlowFile, FlowFunction
 USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
     peers.UNKNOWN_RUN: UnknownRun,
     peers.UNKNOWN_FLOW: UnknownFlow,
+    peers.INVALID_FLOW: InvalidFlow,
     peers.INVALID_PARAMS: InvalidParams,
     peers.CONFLICT: RunConflict,
     peers.INVALID: UsageError,
 }
-"""The exceptions for the error types of a step, except for those that are not mistakes of the caller."""
+"""The exceptions for the error types that blame the caller. Subclasses come before their base class."""
 
 
 def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decoder) -> Any:
@@ -63,7 +64,9 @@ def build_exception(
     """
     failure = msgspec.convert(stored or {}, PeerFailure)
     if error.type in USAGE_ERRORS:
-        return USAGE_ERRORS[error.type](error.title, hint=error.detail or None, code=failure.code)
+        refusal = USAGE_ERRORS[error.type](error.title, hint=error.detail or None)
+        refusal.code = failure.code
+        return refusal
     if error.type == peers.REJECTED:
         return RequestRejected(error.title)
     if error.type == peers.PENDING:
