@@ -430,7 +430,7 @@ PYTHON_API = (
         "graft",
         "step now random uuid4 restart patched info FlowInfo logger StepFailed StepTimedOut Rejected",
     ),
-    ("Talking to callers", "graft", "publish requests Request"),
+    ("Talking to callers", "graft", "publish requests Request close_signal"),
     ("Talking to a run", "graft", "signal_with_start asignal_with_start request_with_start arequest_with_start"),
     ("State, streams and rejections", "graft", "PublishedState StreamItem RequestRejected"),
     ("Step options and fan-out", "graft_dsl.python.steps", "Task"),

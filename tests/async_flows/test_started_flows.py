@@ -176,7 +176,7 @@ def report_failure() -> None:
     timeout="1m",
     concurrency={"key": "all", "limit": 1},
     resources={"gpu": 1},
-    on_failure=report_failure,
+    on={"failure": {"python": report_failure}},
     retention={"keep": 5},
     hosts="shared",
 )
