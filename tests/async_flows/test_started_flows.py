@@ -181,7 +181,7 @@ def report_failure() -> None:
     hosts="shared",
 )
 async def configured(order: Order):
-    await echo("began", uses="gpu")
+    await echo("began", uses={"gpu": 1})
     await signal("never")
 
 
