@@ -148,7 +148,8 @@ class EventDecoder:
         """Return the result of an operation on another run. Raises ValueError if it does not match `returns`."""
         if entry.converted is not None:
             return self._decoder.decode(entry.converted)
-        result = restore_result(call.spec, target, self._loop.services.load(entry.value), self._decoder)
+        services = self._loop.services
+        result = restore_result(call.spec, target, services.load(entry.value), self._decoder, services)
         if target.returns is Any:
             return result
         return self._record_conversion(call, result)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import frozen
@@ -11,6 +12,7 @@ from graft.plan import Plan
 from graft.plan.python_types import PythonType
 from graft.values import Decoder
 from graft.values.encoding import Substitute
+from graft_dsl.python.steps import FlowFunction
 
 if TYPE_CHECKING:
     from graft.storage.blobs.payloads import BlobPayloads
@@ -27,6 +29,8 @@ class StartedFlow:
     retention: tuple[int, int] | None
     # The annotations of its params.
     param_types: PythonType
+    # Converts the stored outputs of a run as `Run.result` does, given the flow's function unless it is a file.
+    restore_result: Callable[[FlowFunction | None, Any, Decoder], Any]
 
 
 class Services(Protocol):

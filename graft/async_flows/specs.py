@@ -17,6 +17,7 @@ from attrs import Factory, define
 from graft.plan import Tree
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import ARGUMENTS
+from graft_dsl.grammar.names import FLOW_NAME
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 from graft_dsl.python.verbs import signal, sleep
@@ -44,6 +45,11 @@ class BuiltIn(NamedTuple):
 
 StartableFlow = FlowFunction | FlowFile | str
 """A flow of which an async flow can start a run. A string is a file, or the name of a deployed flow."""
+
+
+def is_deployed(flow: StartableFlow) -> bool:
+    """Return whether `flow` is the name of a deployed flow. Unlike in the library, a directory needs a slash."""
+    return isinstance(flow, str) and bool(FLOW_NAME.fullmatch(flow)) and not flow.endswith((".toml", ".py"))
 
 
 class PeerCall(NamedTuple):

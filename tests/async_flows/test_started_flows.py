@@ -72,8 +72,18 @@ def declared(item: Item, order: Order, day: date, at: datetime):
     return describe(item, order, day, at)
 
 
+@flow
+def doubles(item: Item):
+    return {"total": item.price * 2}
+
+
 def typed_params():
-    return {"item": Item("mug", Decimal("1.10")), "order": Order(count=1, label="a"), "day": date(2026, 3, 2), "at": NOON}
+    return {
+        "item": Item("mug", Decimal("1.10")),
+        "order": Order(count=1, label="a"),
+        "day": date(2026, 3, 2),
+        "at": NOON,
+    }
 
 
 @flow
@@ -84,6 +94,7 @@ async def passes_types():
         assert result == (*params.values(), anything, 1)
         assert result[3].tzinfo == NOON.tzinfo
     assert await graft.arun(declared, params) == (params["item"], "a!", params["day"], "Europe/Paris")
+    assert await graft.arun(doubles, {"item": params["item"]}) == {"total": Decimal("2.20")}
 
     first = await graft.astart(receives, params | {"anything": 1}, id="same")
     assert await graft.astart(receives, params | {"anything": 1}, id="same") == first

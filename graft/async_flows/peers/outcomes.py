@@ -12,14 +12,16 @@ import msgspec
 
 from graft.api.interaction import PublishedView, to_state
 from graft.async_flows.exceptions import from_record
-from graft.async_flows.specs import PeerCall, StartableFlow, StepSpec
+from graft.async_flows.services import Services
+from graft.async_flows.specs import PeerCall, StartableFlow, StepSpec, is_deployed
 from graft.async_flows.values.flow_values import restore_flow_result, restore_unknown_result
 from graft.errors import InvalidFlow, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.expressions.dataflow import uses_pickle
 from graft.plan import ErrorRecord, peers
 from graft.plan.peers import PeerFailure
 from graft.usercode.replies import convert_reply, convert_state
-from graft.values import Decoder
-from graft_dsl.python.steps import FlowFile, FlowFunction
+from graft.values import CodecError, Decoder
+from graft_dsl.python.steps import FlowFunction
 
 USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
     peers.UNKNOWN_RUN: UnknownRun,
@@ -32,12 +34,12 @@ USAGE_ERRORS: Final[dict[str, type[UsageError]]] = {
 """The exceptions for the error types that blame the caller. Subclasses come before their base class."""
 
 
-def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decoder) -> Any:
+def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decoder, services: Services) -> Any:
     """Convert the result of a step. Raises ValueError if it does not match `returns`."""
     run_id = spec.arguments.get("id") or peers.ALIAS_PREFIX + spec.arguments.get("alias", "")
     match target.operation:
         case "run" | "result":
-            return _restore_outputs(target.flow, stored, decoder)
+            return _restore_outputs(target.flow, stored, decoder, services)
         case "request":
             return convert_reply(target.returns, stored, decoder, run_id=run_id, name=spec.arguments["name"])
         case "state" if target.returns is not Any:
@@ -47,12 +49,19 @@ def restore_result(spec: StepSpec, target: PeerCall, stored: Any, decoder: Decod
     return stored
 
 
-def _restore_outputs(flow: StartableFlow | None, outputs: Any, decoder: Decoder) -> Any:
-    if isinstance(flow, FlowFunction):
+def _restore_outputs(flow: StartableFlow | None, outputs: Any, decoder: Decoder, services: Services) -> Any:
+    if flow is None or is_deployed(flow):
+        return restore_unknown_result(outputs, decoder)
+    if isinstance(flow, FlowFunction) and flow.is_async:
         return restore_flow_result(flow, outputs, decoder)
-    if isinstance(flow, FlowFile) or (flow is not None and flow.endswith(".toml")):
-        return decoder.decode(outputs or {})
-    return restore_unknown_result(outputs, decoder)
+    # The outputs of a DAG are JSON, and only the compiler knows the types of its expressions.
+    try:
+        started = services.started_flow(flow)
+    except UsageError as error:
+        raise CodecError(f"cannot restore the result of a run: {error.message}", hint=error.hint) from None
+    if uses_pickle(started.plan):
+        decoder = services.decoder(True)
+    return started.restore_result(flow if isinstance(flow, FlowFunction) else None, outputs, decoder)
 
 
 def build_exception(

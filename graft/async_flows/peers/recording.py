@@ -14,13 +14,12 @@ import msgspec
 from graft.async_flows.peers.outcomes import USAGE_ERRORS
 from graft.async_flows.pending import StepCall
 from graft.async_flows.services import Services, StartedFlow
-from graft.async_flows.specs import DERIVED_PREFIX, PeerCall, StartableFlow
+from graft.async_flows.specs import DERIVED_PREFIX, PeerCall, StartableFlow, is_deployed
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan, Tree, encode
 from graft.plan.actions import Action, FailAction, PeerAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.peers import PARAM_PREFIX
-from graft_dsl.grammar.names import FLOW_NAME
 from graft_dsl.python.steps import FlowFunction
 
 MAX_CACHED: Final = 256  # templates
@@ -50,7 +49,7 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
         trees["flow"] = ("const", _declared_name(flow, target.name, services))
         return PeerAction("find", _table(trees)), call.arguments
 
-    started = None if _is_deployed(flow) else services.started_flow(flow)
+    started = None if is_deployed(flow) else services.started_flow(flow)
     arguments = dict(call.arguments)
     for name, value in _derived_params(call, flow, started, services).items():
         arguments[DERIVED_PREFIX + name] = value
@@ -82,14 +81,9 @@ def _derived_params(
     return {name: value for name, value in submitted.items() if _encode(value) != _encode(call.arguments.get(name))}
 
 
-def _is_deployed(flow: StartableFlow) -> bool:
-    """Return whether `flow` is the name of a deployed flow. Unlike in the library, a directory needs a slash."""
-    return isinstance(flow, str) and bool(FLOW_NAME.fullmatch(flow)) and not flow.endswith((".toml", ".py"))
-
-
 def _declared_name(flow: StartableFlow, name: str, services: Services) -> str:
     """Return the name that the runs of a flow have. A file may declare another than `name`."""
-    if isinstance(flow, FlowFunction) or _is_deployed(flow):
+    if isinstance(flow, FlowFunction) or is_deployed(flow):
         return name
     return services.started_flow(flow).plan.name
 

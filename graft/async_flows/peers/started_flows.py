@@ -34,13 +34,16 @@ from graft.plan import Plan, encode
 from graft.plan.apps import app_base
 from graft.plan.deployment import KEEP_ALL
 from graft.plan.signature import Signature
+from graft.sdk.results import ResultType
 from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import resolved_signature, signature
+from graft.values import Decoder
 from graft_dsl.compiler import Compiled, compile_documents, compile_file
 from graft_dsl.python.builder import build_object
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 MAX_CACHED: Final = 256  # flows
+MAX_COPIES: Final = 4  # of a flow that was sent by value, whose result types are cached
 
 
 @define
@@ -109,7 +112,9 @@ class _Compilation:
         retention = None
         if compiled.retention != KEEP_ALL:
             retention = compiled.retention.keep, compiled.retention.age_ms
-        return StartedFlow(plan, encode(plan).decode(), base, retention, param_types(compiled))
+        return StartedFlow(
+            plan, encode(plan).decode(), base, retention, param_types(compiled), _result_restorer(compiled)
+        )
 
     def _compile_object(
         self, flow: FlowFunction, base: Path, target_of: Callable[[Any], str], app_name: str
@@ -161,6 +166,16 @@ class _Compilation:
         if self._app is not None:
             return resolved_signature(self._app.resolve, target)
         return signature(target, base)
+
+
+def _result_restorer(compiled: Compiled) -> Callable[[FlowFunction | None, Any, Decoder], Any]:
+    result_type = functools.lru_cache(MAX_COPIES)(functools.partial(ResultType.of, compiled))
+
+    def restore(function: FlowFunction | None, outputs: Any, decoder: Decoder) -> Any:
+        # The function is traced, and its calls must not become steps of the running flow.
+        return decoder.stabilize(Context().run(result_type, function).restore(outputs, decoder))
+
+    return restore
 
 
 def _relative_to(base: Path, compiled: Compiled) -> Plan:
