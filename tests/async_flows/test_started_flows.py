@@ -74,7 +74,7 @@ def declared(item: Item, order: Order, day: date, at: datetime):
 
 @flow
 def doubles(item: Item):
-    return {"total": item.price * 2}
+    return {"total": price_of(item) * 2}
 
 
 def typed_params():
