@@ -30,6 +30,7 @@ from graft.sdk.apps import (
 from graft.sdk.arguments import Data, RunName, Server, check_caller, check_timeout, message_of, run_name
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.django_tests import warn_if_test_database_is_active
+from graft.sdk.flow_steps import step_in_flows
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
@@ -38,7 +39,6 @@ from graft.sdk.params import prepare_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.worker.python.current_step import calling_run
-from graft_dsl.python.recording import in_async_flow
 
 if TYPE_CHECKING:
     from graft.api.runs import RunSummary
@@ -113,6 +113,7 @@ def run(
 async def arun(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> R: ...
 @overload
 async def arun(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
+@step_in_flows
 async def arun(
     flow: Flow,
     params: Params = None,
@@ -128,12 +129,6 @@ async def arun(
 
     Cancelling the call cancels the run, unless it has an `id` or an `alias`.
     """
-    if in_async_flow():
-        from graft.async_flows.peers import api
-
-        return await api.arun(
-            flow, params, id=id, alias=alias, data=data, server=server, executor=executor, namespace=namespace
-        )
     return await _run(
         EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
     )
@@ -166,6 +161,7 @@ def start(
 async def astart(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> AsyncRun[R]: ...
 @overload
 async def astart(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> AsyncRun: ...
+@step_in_flows
 async def astart(
     flow: Flow,
     params: Params = None,
@@ -178,12 +174,6 @@ async def astart(
     namespace: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio, or in an async flow."""
-    if in_async_flow():
-        from graft.async_flows.peers import api
-
-        return await api.astart(
-            flow, params, id=id, alias=alias, data=data, server=server, executor=executor, namespace=namespace
-        )
     return await _start(
         EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
     )
@@ -222,6 +212,7 @@ def signal_with_start(
     return Run(complete(_deliver(BLOCKING, flow, params, run_name(id, alias), message, **options)))
 
 
+@step_in_flows
 async def asignal_with_start(
     flow: Flow,
     name: str | UUID,
@@ -235,12 +226,6 @@ async def asignal_with_start(
     **options: Unpack[_Placement],
 ) -> AsyncRun:
     """Send a signal like `signal_with_start`, under asyncio or Trio, or in an async flow."""
-    if in_async_flow():
-        from graft.async_flows.peers import api
-
-        return await api.asignal_with_start(
-            flow, name, payload, id=id, alias=alias, params=params, signal_id=signal_id, **options
-        )
     message = message_of(name, payload, signal_id, is_request=False)
     return await _deliver(EVENT_LOOP, flow, params, run_name(id, alias), message, **options)
 
@@ -331,6 +316,7 @@ async def arequest_with_start(
     returns: Any = Any,
     **options: Unpack[_Placement],
 ) -> Any: ...
+@step_in_flows
 async def arequest_with_start(
     flow: Flow,
     name: str,
@@ -346,21 +332,6 @@ async def arequest_with_start(
     **options: Unpack[_Placement],
 ) -> Any:
     """Send a request like `request_with_start`, under asyncio or Trio, or in an async flow."""
-    if in_async_flow():
-        from graft.async_flows.peers import api
-
-        return await api.arequest_with_start(
-            flow,
-            name,
-            payload,
-            id=id,
-            alias=alias,
-            params=params,
-            request_id=request_id,
-            timeout=timeout,
-            returns=returns,
-            **options,
-        )
     message = message_of(name, payload, request_id, is_request=True)
     return await _request(
         EVENT_LOOP, flow, params, run_name(id, alias), message, check_timeout(timeout), returns, options
@@ -386,6 +357,7 @@ def get_run(
     return Run(complete(_get_run(BLOCKING, run_name(id, alias), flow, LocationArguments(data, server, namespace))))
 
 
+@step_in_flows
 async def aget_run(
     id: str | None = None,
     flow: Flow | None = None,
@@ -396,10 +368,6 @@ async def aget_run(
     namespace: str | None = None,
 ) -> AsyncRun:
     """Return a handle like `get_run`, under asyncio or Trio, or in an async flow."""
-    if in_async_flow():
-        from graft.async_flows.peers import api
-
-        return await api.aget_run(id, flow, alias=alias, data=data, server=server, namespace=namespace)
     return await _get_run(EVENT_LOOP, run_name(id, alias), flow, LocationArguments(data, server, namespace))
 
 

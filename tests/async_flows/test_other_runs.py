@@ -1,9 +1,13 @@
 """Flows that start, message and wait for other runs."""
 
 import asyncio
+import inspect
+import pickle
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import count, takewhile
 from typing import Annotated
+from unittest import mock
 from uuid import uuid4
 
 import pytest
@@ -26,13 +30,9 @@ from tests.support.waiting import until
 
 def started_by(site, run_id="r"):
     """Return the ids of the runs that a run has started, oldest first."""
-    runs = site.node.member.host.values
-    ids = []
-    for number in range(1, 100):
-        with suppress(Exception):
-            if runs.run(number).starter == run_id:
-                ids.append(runs.run(number).id)
-    return ids
+    view = site.node.member.host.view
+    runs = takewhile(bool, map(view.run, count(1)))
+    return [run.id for run in runs if run.starter == run_id]
 
 
 async def drain(name):
@@ -73,8 +73,8 @@ async def account(cents: int = 0):
 
 
 @flow
-async def inbox(count: int) -> list:
-    return [await signal("item") for _ in range(count)]
+async def inbox(size: int) -> list:
+    return [await signal("item") for _ in range(size)]
 
 
 # Each start and message takes effect once
@@ -82,7 +82,7 @@ async def inbox(count: int) -> list:
 
 @flow
 async def busy():
-    box = await graft.astart(inbox, {"count": 3})
+    box = await graft.astart(inbox, {"size": 3})
     for number in range(3):
         await box.signal("item", number)
     await graft.arequest_with_start(account, "add", 5, id="bank", params={"cents": 1})
@@ -134,7 +134,7 @@ async def test_a_replay_compiles_no_flow(local, monkeypatch):
 @flow
 async def fails_after_sending():
     await echo("first")
-    box = await graft.astart(inbox, {"count": 2})
+    box = await graft.astart(inbox, {"size": 2})
     await box.signal("item", "once")
     await flaky("last")
     await box.signal("item", "end")
@@ -533,6 +533,15 @@ async def test_mistakes_fail_the_run_with_advice(local):
     assert probe.calls == []
 
 
+def test_the_functions_are_still_coroutine_functions_outside_a_flow():
+    assert inspect.iscoroutinefunction(graft.arun)
+    assert pickle.loads(pickle.dumps(graft.arun)) is graft.arun
+    assert inspect.iscoroutine(call := mock.create_autospec(graft.astart)(worker))
+    call.close()
+    with pytest.raises(UsageError, match="outside an async flow"):
+        graft.close_signal("item")
+
+
 # Aliases and closed signals
 
 
@@ -575,15 +584,15 @@ async def collector(gate: str = ""):
 
 
 @flow
-async def produces(count: int):
+async def produces(size: int):
     runs = {}
-    for number in range(count):
+    for number in range(size):
         runs[await graft.asignal_with_start(collector, "item", number, alias="batch")] = None
     return [await run.result() for run in runs]
 
 
 async def test_collectors_that_close_and_drain_lose_no_signal(site):
-    batches = await site.run(produces, count=12)
+    batches = await site.run(produces, size=12)
     assert len(batches) > 1
     assert [item for batch in batches for item in batch] == list(range(12))
 

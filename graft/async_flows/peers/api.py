@@ -60,7 +60,7 @@ def arun(flow: object, params: Params = None, *, id: object = None, alias: objec
 
 def asignal_with_start(
     flow: object,
-    name: str,
+    name: str | UUID,
     payload: Any = None,
     /,
     *,

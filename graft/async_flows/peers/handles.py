@@ -5,6 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Awaitable
 from typing import Any, Final, NoReturn
+from uuid import UUID
 
 from graft.api.interaction import check_after
 from graft.async_flows.interaction import calling_loop
@@ -65,7 +66,7 @@ class RunHandle:
         target = PeerCall("result", self._flow, self._flow_name)
         return PeerStep(loop, "run.result", f"result_{self._flow_name}", target, {"id": self.id}, timeout=timeout)
 
-    def signal(self, name: str, data: Any = None, *, id: str | None = None) -> Awaitable[None]:
+    def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> Awaitable[None]:
         """Send a signal. See `Run.signal`."""
         loop = calling_loop("run.signal")
         message = message_arguments(loop, name, data, id, is_request=False)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
+from uuid import UUID
 
 import msgspec
 
@@ -78,11 +79,13 @@ class PeerStep(FlowAwaitable):
         return self._wrap(result)
 
 
-def message_arguments(loop: StepLoop, name: object, data: object, id: object, *, is_request: bool) -> dict[str, Any]:
+def message_arguments(
+    loop: StepLoop, name: str | UUID, data: object, id: object, *, is_request: bool
+) -> dict[str, Any]:
     """Return the stored arguments of a signal or a request. Raises TypeError or UsageError."""
     kind = "request" if is_request else "signal"
     check_awaited(name)
-    name = name if is_request else signal_text(name)
+    name = signal_text(name)
     if not (isinstance(name, str) and isinstance(id, str | None)):
         raise TypeError(f"the name and the id of a {kind} must be strings")
     if not f"{name}{id}".isprintable():
