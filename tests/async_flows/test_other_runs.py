@@ -536,7 +536,8 @@ async def test_mistakes_fail_the_run_with_advice(local):
 def test_the_functions_are_still_coroutine_functions_outside_a_flow():
     assert inspect.iscoroutinefunction(graft.arun)
     assert pickle.loads(pickle.dumps(graft.arun)) is graft.arun
-    assert inspect.iscoroutine(call := mock.create_autospec(graft.astart)(worker))
+    call = mock.create_autospec(graft.astart)(worker)
+    assert inspect.iscoroutine(call)
     call.close()
     with pytest.raises(UsageError, match="outside an async flow"):
         graft.close_signal("item")
