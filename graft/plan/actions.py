@@ -335,6 +335,9 @@ ACTIONS: Final[dict[str, type[Action]]] = {
 ALL_ACTIONS: Final[dict[str, type[Action]]] = ACTIONS | {PeerAction.kind: PeerAction}
 """The actions of all steps by kind."""
 
+KIND_NAMES: Final = {GroupAction.kind: "group", PeerAction.kind: "other run"}
+"""The names under which kinds are displayed, where they differ."""
+
 _EVALUATED: Final = {
     action: tuple(field.name for field in fields(action) if "Tree" in str(field.type))
     for action in ALL_ACTIONS.values()

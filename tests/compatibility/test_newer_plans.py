@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from graft.errors import GraftError, PlanError
+from graft.errors import GraftError, PlanError, Rejected
 from graft.plan.codec import decode, encode_for_client
 from graft_dsl import compile_text
 from tests.compatibility.releases import open_mixed_fleet
@@ -49,3 +49,33 @@ async def test_a_deployed_async_flow_starts_from_the_clients_that_know_async_flo
         assert refused.stderr == b"error: not a plan: PythonAction has no role\n"  # The manual explains this message.
         async with fleet.client() as client:
             assert [run.run_id for run in await client.list()] == ["started"]
+
+
+@pytest.mark.slow
+async def test_an_alias_is_not_sent_to_a_member_that_would_ignore_it(previous, tmp_path):
+    plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a", previous)
+        await fleet.all_live()
+        async with fleet.client() as client:
+            with pytest.raises(Rejected, match="13"):
+                await client.start(plan, base=tmp_path, alias="cart")
+            with pytest.raises(Rejected, match="13"):
+                await client.cancel("@cart")
+            assert not await client.list()
+
+
+@pytest.mark.release
+async def test_the_previous_client_shows_a_run_that_has_called_another(previous, tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (project / "flow.py").write_text(
+        "import graft\n@graft.flow\nasync def one() -> int:\n    return 1\n"
+        "@graft.flow\nasync def two() -> int:\n    return 1 + await graft.arun(one, {})\n"
+    )
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a")
+        await fleet.all_live()
+        await trio.run_process([*graft_command(), "run", "flow.py:two", "--id=r", *fleet.flags()], cwd=project)
+        for command in ("show", "explain"):
+            shown = await trio.run_process([*previous, command, "r", *fleet.flags()], capture_stdout=True)
+            assert b"run_one" in shown.stdout

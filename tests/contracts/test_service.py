@@ -28,6 +28,7 @@ from graft.service.queries.history import open_history
 from graft.storage.blobs import BlobDirectory
 from graft_dsl import compile_text
 from tests.support.servers import open_engine
+from tests.support.waiting import until
 
 REPORT = """
 [resources]
@@ -240,6 +241,37 @@ async def test_a_resent_start_with_an_alias_creates_no_second_run(harness):
     with pytest.raises(RunConflict, match="does not have this alias"):
         await harness.service.start_run(evolve(start, alias="other"))
     assert len(await harness.service.list()) == 1
+
+
+CLOSING = """\
+import graft
+
+@graft.flow
+async def closing() -> int:
+    item = await graft.signal("item")
+    await graft.close_signal("item")
+    await graft.signal("finish")
+    return item
+"""
+
+
+@pytest.mark.slow
+async def test_a_start_waits_for_a_run_that_has_closed_the_signal(harness, monkeypatch):
+    monkeypatch.setattr("graft.client.starts.WAIT_SECONDS", 0.01)  # so that the client has to repeat its call
+    service, file = harness.service, harness.base / f"closing_{harness.kind}.py"
+    file.write_text(CLOSING)
+    start = Start(compile_flow(str(file)).plan, base=harness.base, alias="batch", message=Message("item", 1))
+    first = await service.start_run(start)
+    await until(lambda: "finish" in (harness.engine.summary(first).waiting or ""))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(service.start_run, evolve(start, message=Message("item", 2)))
+        with pytest.raises(RunConflict, match="has not finished yet"):
+            await service.start_run(evolve(start, wait_seconds=0.05))
+        await service.submit(operations.Signal("@batch", "finish"))
+    second = await service.resolve_alias("batch")
+    await service.submit(operations.Signal(second, "finish"))
+    assert await harness.finish(second) == "succeeded"
+    assert [(await service.get(run_id)).outputs["result"] for run_id in (first, second)] == [1, 2]
 
 
 async def test_receipts(harness):

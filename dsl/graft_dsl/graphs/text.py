@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from graft.plan.actions import KIND_NAMES
 from graft.statuses import STATUSES
 from graft_dsl.graphs.model import UNDONE, Box, Graph, Subgraph
 
@@ -28,7 +29,7 @@ def _rows(subgraph: Subgraph, indent: str) -> Iterator[tuple[str, str, str, str]
     count = len(subgraph.boxes) + (subgraph.finals is not None)
     for number, box in enumerate(subgraph.boxes, 1):
         last = number == count
-        kind = "group" if box.kind == "nodes" else box.kind
+        kind = KIND_NAMES.get(box.kind, box.kind)
         yield f"{indent}{'└─' if last else '├─'} {_title(box)}", kind, incoming.get(box.name, ""), box.note
         if box.inner is not None:
             yield from _rows(box.inner, indent + ("   " if last else "│  "))

@@ -15,8 +15,9 @@ from graft.app.analysis.step_details import AttemptView, StepDetails
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
+from graft.plan.actions import KIND_NAMES
 from graft.plan.tags import displayed
-from graft.statuses import STATUSES
+from graft.statuses import PEER, STATUSES
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepResult, StepView
@@ -104,9 +105,11 @@ def _head(view: RunView, step: StepView, *, unicode: bool) -> Iterator[list[Span
         spans.append((f" in {formatting.duration(took_ms)}", ""))
     if where := styles.member_suffix(step.member):
         spans.append((f" {where}", ""))
-    yield [*spans, (f"  {step.kind}", "dim")]
+    yield [*spans, (f"  {KIND_NAMES.get(step.kind, step.kind)}", "dim")]
     if step.call is not None and step.call.line:
         yield [(f"  called at {step.call.line}", "dim")]
+    if step.other_run and not step.awaits_run:
+        yield [(f"  {PEER}{step.other_run}", "")]
     if step.reason:
         yield [("  " + display_reason(step.reason), "")]
     if step.due_at is not None:

@@ -1,0 +1,94 @@
+"""`--alias`, `@NAME`, and the links between runs on the command line."""
+
+import json
+
+import pytest
+
+GATE = """\
+    graft = 1
+    name = "gate"
+    params.n.default = 0
+    nodes.go.wait = "signal"
+    outputs.value = "${ go.out }"
+"""
+FAMILY = """\
+    import graft
+    from graft.errors import RunConflict
+
+    @graft.flow
+    async def child() -> int:
+        return await graft.signal("go")
+
+    @graft.flow
+    async def parent() -> int:
+        first = await graft.astart(child, {}, id="first")
+        try:
+            await graft.astart(child, {})
+        except RunConflict as error:
+            graft.publish(hint=error.hint)
+        return await first.result()
+"""
+
+
+def listed(graft):
+    return [json.loads(line) for line in graft("runs", "--json").out.splitlines()]
+
+
+def test_an_alias_names_successive_runs(graft, write):
+    write("gate.toml", GATE)
+    assert graft("run", "gate.toml", "--alias", "cart").code == 3
+    again = graft("run", "gate.toml", "--alias", "cart")
+    assert (again.code, "nothing was started" in again.err) == (3, True)
+    for arguments, problem in [
+        (["--n", "1"], "which has different params"),
+        (["--id", "r"], "both an id and an alias"),
+        (["--only", "go"], "cannot be used with an alias"),
+    ]:
+        refused = graft("run", "gate.toml", "--alias", "cart", *arguments)
+        assert (refused.code, problem in refused.err) == (2, True), refused
+    assert "alias cart" in graft("show", "@cart").out
+    assert "signal: go" in graft("show", "@cart/go").out
+    assert "no run has the alias `car`" in graft("show", "@car").err
+    assert json.loads(graft("signal", "@cart", "go", "1").out) == {"value": 1}
+
+    assert graft("deploy", "gate.toml").code == 0
+    assert json.loads(graft("signal", "@cart", "go", "2", "--start", "gate").out) == {"value": 2}
+    assert [run["alias"] for run in listed(graft)] == ["cart", "cart"]
+
+
+def test_a_param_keeps_the_flag_and_steps_do_not_inherit_the_variable(graft, write, monkeypatch):
+    write(
+        "f.toml",
+        """\
+        graft = 1
+        params.alias.type = "string"
+        nodes.a = { run = "printenv GRAFT_ALIAS || echo unset", output = "text" }
+        outputs = { param = "${ params.alias }", seen = "${ a.out }" }
+        """,
+    )
+    monkeypatch.setenv("GRAFT_ALIAS", "nightly")
+    result = graft("run", "f.toml", "--alias", "bob")
+    assert result.code == 0, result.err
+    assert json.loads(result.out) == {"param": "bob", "seen": "unset"}
+    assert listed(graft)[0]["alias"] == "nightly"
+
+
+@pytest.mark.slow
+def test_links_and_the_limit_on_descendants(graft, write, monkeypatch):
+    write("cli_family.py", FAMILY)
+    monkeypatch.setenv("GRAFT_ENGINE__MAX_DESCENDANTS", "0")
+    assert "must be a positive integer" in graft("run", "cli_family.py:parent").err
+    monkeypatch.setenv("GRAFT_ENGINE__MAX_DESCENDANTS", "1")
+    assert graft("run", "cli_family.py:parent", "--id", "r").code == 3
+    assert "engine.max_descendants" in json.loads(graft("state", "r").out)["hint"]
+
+    assert [(run["run"], run["starter"], run["awaited_run"]) for run in listed(graft)] == [
+        ("first", "r", None),
+        ("r", None, "first"),
+    ]
+    assert "from run r" in graft("show", "first").out
+    assert graft("show", "r").out.count("run: first") == 2
+    steps = map(json.loads, graft("show", "r", "--json").out.splitlines()[1:])
+    assert [step["other_run"] for step in steps] == [None, "first", None, "first"]
+    assert "`graft signal first go`" in graft("explain", "r").out
+    assert "peer" not in graft("graph", "--run", "r").out + graft("show", "r/start_child").out
