@@ -225,7 +225,8 @@ class RunEnvironments(Stage, MemberObserver):
             raise
         finally:
             self._requests.pop(root).set()
-        if self._belongs_to_app(root):  # The request named a schedule, so this was not known before.
+        # Only now is it known whether a schedule's flow belongs to an app, or an alias names an existing run.
+        if self._belongs_to_app(root) or (operation == "start" and self._host.view.run_no(root) is None):
             self._store(root, None, None)
         if was_orphan:
             self._resume_hooks(root)

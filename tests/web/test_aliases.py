@@ -66,7 +66,7 @@ async def test_every_read_of_a_run_takes_an_alias(api):
         by_id, by_alias, unknown = [await api.get(path.replace("{run_id}", run)) for run in (run_id, "@cart", "@other")]
         assert by_alias.status_code == by_id.status_code, path
         assert "@cart" not in by_alias.text, path
-        assert unknown.status_code in (404, by_id.status_code) and unknown.status_code != 200, path
+        assert unknown.status_code == 404 or by_id.status_code == unknown.status_code == 400, path
 
 
 async def test_an_interrupted_approval_is_not_repeated_for_the_next_run(api, monkeypatch):

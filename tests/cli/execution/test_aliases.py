@@ -1,8 +1,12 @@
 """`--alias`, `@NAME`, and the links between runs on the command line."""
 
 import json
+import os
+from pathlib import Path
 
 import pytest
+
+from graft.dispatch.environment_fingerprints import ENVIRONMENTS
 
 GATE = """\
     graft = 1
@@ -46,6 +50,7 @@ def test_an_alias_names_successive_runs(graft, write):
     ]:
         refused = graft("run", "gate.toml", "--alias", "cart", *arguments)
         assert (refused.code, problem in refused.err) == (2, True), refused
+    assert len(os.listdir(Path(".graft", ENVIRONMENTS))) == 1  # none is left for the runs that were not created
     assert "alias cart" in graft("show", "@cart").out
     assert "signal: go" in graft("show", "@cart/go").out
     assert "no run has the alias `car`" in graft("show", "@car").err

@@ -47,7 +47,7 @@ def command(subject: str | None, step: str | None, stale: bool, as_json: bool, l
 
     For a step, show what it is waiting for, what skipped, stopped or undid it, why it reran, and why it was placed on
     its member. For a run, explain each notable step, and show the critical path and a time breakdown. With no
-    arguments, list the error codes. RUN is an id, an id prefix or `last`.
+    arguments, list the error codes. RUN is an id, an id prefix, `@ALIAS` or `last`.
     """
     if subject is None or (CODE.fullmatch(subject) and step is None):
         check_stale(stale, location)

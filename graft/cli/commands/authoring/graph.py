@@ -37,7 +37,7 @@ def command(
     """Draw the graph of a flow, without running it.
 
     With --run and no FLOW, draw that run's plan, and the calls that its async flows have made. RUN is an id, an id
-    prefix or `last`.
+    prefix, `@ALIAS` or `last`.
     """
     declared = None if flow is None else compile_flow(flow, resolve_python=False, allow_outside=allow_outside).plan
     text = _render(declared, run, format_ or format_of(output), location)

@@ -54,8 +54,8 @@ def apply_to_runs(
 def pause(runs: tuple[str, ...], reason: str, location: Location) -> int:
     """Stop starting new steps in a run. Running steps finish normally.
 
-    RUN is an id, an id prefix or `last`. The run's timeouts are suspended while it is paused. Continue with `graft
-    unpause`, or with `graft resume` to also wait for the result.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. The run's timeouts are suspended while it is paused. Continue with
+    `graft unpause`, or with `graft resume` to also wait for the result.
     """
     return apply_to_runs(Pause, runs, reason, location, "paused")
 
@@ -67,7 +67,7 @@ def pause(runs: tuple[str, ...], reason: str, location: Location) -> int:
 def unpause(runs: tuple[str, ...], reason: str, location: Location) -> int:
     """Continue a paused run without waiting for it.
 
-    RUN is an id, an id prefix or `last`. If the run's process has exited, use `graft resume` instead.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. If the run's process has exited, use `graft resume` instead.
     """
     return apply_to_runs(Unpause, runs, reason, location, "unpaused")
 
@@ -129,9 +129,9 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
 def cancel(run: str, step_name: str | None, reason: str, as_json: bool, location: Location) -> int:
     """Cancel a run and wait for its `finally` steps. With STEP, cancel only that step.
 
-    RUN is an id, an id prefix or `last`. STEP is a path such as `pick[1]/pack`, and can also be written as `RUN/STEP`.
-    An undo can be cancelled only after it has given up, and its step then counts as not undone. Exits with 0 if the
-    cancellation succeeds.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. STEP is a path such as `pick[1]/pack`, and can also be written as
+    `RUN/STEP`. An undo can be cancelled only after it has given up, and its step then counts as not undone. Exits with
+    0 if the cancellation succeeds.
     """
     from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 

@@ -153,9 +153,9 @@ def retry(
 ) -> int:
     """Rerun the steps of RUN that did not succeed, and wait for it to finish. Successful steps are kept.
 
-    RUN is an id, an id prefix or `last`. `RUN STEP` and `RUN/STEP` are short for `RUN --from STEP`. In an unfinished
-    run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft upgrade`
-    moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. `RUN STEP` and `RUN/STEP` are short for `RUN --from STEP`. In an
+    unfinished run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft
+    upgrade` moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
     """
     if from_node is not None and failed:
         raise UsageError("--from and --failed are mutually exclusive")

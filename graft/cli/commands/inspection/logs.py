@@ -66,8 +66,8 @@ def command(
 ) -> None:
     """Print the logs of a run (default: the last), or of one STEP, in chronological order.
 
-    RUN is an id, an id prefix or `last`. STEP is a path such as `pick[3]/pack`, and can also be written as `RUN/STEP`.
-    A map, group or sub-flow includes its nested steps.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. STEP is a path such as `pick[3]/pack`, and can also be written as
+    `RUN/STEP`. A map, group or sub-flow includes its nested steps.
 
     In a cluster, logs from all members are merged by time. With --follow, lines are printed as they arrive.
     """
@@ -193,7 +193,7 @@ class LinePrinter:
 def print_events(run: str | None, follow: bool, after: int, stale: bool, as_json: bool, location: Location) -> None:
     """Print the event history of a run (default: the last). Events are numbered from 1.
 
-    RUN is an id, an id prefix or `last`.
+    RUN is an id, an id prefix, `@ALIAS` or `last`.
     """
     stop_when_output_closes()
     paint = Paint.of(sys.stdout)

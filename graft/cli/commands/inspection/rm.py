@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 def command(runs: tuple[str, ...], reason: str, as_json: bool, location: Location) -> int:
     """Remove finished runs with their results, history and logs. This cannot be undone.
 
-    RUN is an id, an id prefix or `last`. Nothing is removed if any of the runs is active; use `graft cancel` first. The
-    id of a removed run can be reused with `--id`. The user and the reason are recorded in `audit.log` in the data
-    directory.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. Nothing is removed if any of the runs is active; use `graft cancel`
+    first. The id of a removed run can be reused with `--id`. The user and the reason are recorded in `audit.log` in the
+    data directory.
     """
     from graft.cli.session import run_with_service
 

@@ -44,8 +44,8 @@ def command(
 ) -> None:
     """Show a run (default: the last) with its steps, attempts, durations, errors and outputs.
 
-    RUN is an id, an id prefix or `last`. With STEP (or `RUN/STEP`), a path such as `pick[3]/pack`, show that step's
-    inputs, attempts, result or error, and log tail. Large values are summarized; --json prints them in full.
+    RUN is an id, an id prefix, `@ALIAS` or `last`. With STEP (or `RUN/STEP`), a path such as `pick[3]/pack`, show that
+    step's inputs, attempts, result or error, and log tail. Large values are summarized; --json prints them in full.
     """
 
     async def body(source: RunReader) -> StepDetails | tuple[RunView, Sequence[StepProgress], RunAssessment]:
