@@ -418,7 +418,7 @@ class _Compiler:
         if sub_flow.app in ("", self.app):
             return False
         message = f"this flow belongs to the app {sub_flow.app}, so only a run of that app can have it as a sub-flow"
-        hint = "start it as a separate run, with `graft.run` in a task, or declare its caller on the same app"
+        hint = "start it as a separate run with `graft.arun` in an async flow, or declare its caller on the same app"
         flow.report.error("GR604", message, at, suggestion=hint)
         return True
 

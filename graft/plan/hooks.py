@@ -28,7 +28,7 @@ EVENTS: Final[dict[str, str]] = {
 def hook_plan(plan: Plan, hook: Node) -> Plan:
     """Build a hook's plan, which shares the flow's secrets and pools but has no hooks."""
     step = evolve(hook, name=step_name(hook.name))
-    block = Block("flow", plan.root.name, (step,), secrets=plan.root.secrets)
+    block = Block("flow", plan.root.name, (step,), secrets=plan.root.secrets, directory=plan.root.directory)
     return Plan(
         f"{plan.name}.{step.name}", (block,), plan.version, hook.doc, namespace=plan.namespace, hosts=plan.hosts
     )

@@ -89,6 +89,42 @@ def test_ordinary_edits_do_not_strand_a_run(new_release, shared_data):
     assert calls == ["reserve", "old prompt"]
 
 
+def test_a_start_that_has_gained_a_field_is_not_repeated(new_release, shared_data):
+    async def ship(cart: Cart):
+        await signal("go")
+        return await reserve(cart)
+
+    async def order():
+        run = await graft.astart("ship", {"cart": Cart("mug")})
+        await graft.arun(pack, {"cart": Cart("box")})
+        graft.publish(is_waiting=True)
+        await signal("go")
+        await run.signal("go")
+        return (await run.result()).sku
+
+    @graft.flow
+    async def pack(cart):
+        await describe(cart.sku)
+
+    old = new_release()
+    ship.__annotations__["cart"] = Cart
+    old.flow(ship)
+    flow = old.flow(order)
+    with old:
+        run = graft.start(flow)
+        until_sync(lambda: run.state().get("is_waiting"))
+
+    new = new_release("coupon")
+    ship.__annotations__["cart"] = Cart
+    new.flow(ship)
+    new.flow(order)
+    with new:
+        run = graft.get_run(run.id, data=shared_data)
+        run.signal("go")
+        assert run.result() == "mug"
+    assert calls == ["box", "reserve"]
+
+
 def test_a_retry_keeps_the_key_of_a_call_that_has_gained_a_field(new_release, shared_data):
     async def pay():
         await charge(Cart("mug"))

@@ -225,6 +225,7 @@ name = "hello"
 params.who.type = "string"
 outputs.result = "${ greet.out } ${ params.who }"
 nodes.greet.run = "cat greeting.txt"
+on.success.run = "touch greeted"
 """
 SCRIPT = """\
 from graft import flow, shell
@@ -247,17 +248,12 @@ async def test_a_file_runs_in_its_own_directory(local):
     for name, text in {"greet.toml": GREETING, "started_script.py": SCRIPT, "greeting.txt": "hello"}.items():
         (local.base / "letters" / name).write_text(text)
     assert await local.run(starts_files) == ({"result": "hello you"}, ("hello", "me"))
+    await until((local.base / "letters" / "greeted").exists)
 
 
 # Apps and scripts
 
 shop = graft.App("shop")
-depot = graft.App("depot")
-
-
-@depot.flow
-async def stock(item: Item):
-    return depot.name, item
 
 
 @flow
@@ -278,15 +274,23 @@ async def packs(item: Item):
 @shop.flow
 async def sells():
     params = {"item": Item("mug", Decimal("1.10"))}
-    other = await graft.astart(stock, params)
-    return [await graft.arun(target, params) for target in (packs, "packs", plain)], other.id
+    return [await graft.arun(target, params) for target in (packs, "packs", plain)]
 
 
-def test_an_app_starts_its_own_flows_plain_ones_and_those_of_another_app():
+def test_an_app_starts_its_own_flows_and_plain_ones():
     with shop.testing():
-        prices, other = graft.run(sells)
-        assert prices == [Decimal("1.10")] * 3
-        assert graft.get_run(other).status() in ("running", "waiting")
+        assert graft.run(sells) == [Decimal("1.10")] * 3
+
+
+@flow
+async def starts_app_flow():
+    return (await graft.astart(packs, {"item": Item("mug", Decimal(1))})).id
+
+
+async def test_the_flow_of_an_app_is_left_to_its_workers(local):
+    run = local.view(await local.run(starts_app_flow))
+    assert (run.app, run.status) == ("shop", "running")
+    assert run.plan.root.nodes[-1].action.target == "__app__:packs"
 
 
 BY_VALUE = """\

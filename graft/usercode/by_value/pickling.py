@@ -127,7 +127,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return name
             raise UsageError(
                 f"the flow `{value.__name__}` belongs to the app {app.name}, so it cannot be copied to another process",
-                hint="declare its caller on the same app, or move it to a module and use `graft.run` in a task",
+                hint="declare its caller on the same app, or pass its name to `graft.arun` in an async flow",
             )
         elif self._callables is not None and hasattr(type(value), "with_options"):
             if name := self._by_name(value):
