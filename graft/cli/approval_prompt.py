@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import aclosing, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, aclosing, contextmanager, suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -31,9 +33,22 @@ if TYPE_CHECKING:
 MAX_LINE: Final = 4096
 YES, NO = ("y", "yes"), ("n", "no")
 
+_terminal: Final[ContextVar[int]] = ContextVar("terminal")
+
+
+@contextmanager
+def reserve_terminal() -> Iterator[None]:
+    """Keep a descriptor of the terminal, since the first Python step in this process replaces standard input."""
+    with ExitStack() as stack:
+        if is_terminal(sys.stdin):
+            fd = os.dup(sys.stdin.fileno())
+            stack.callback(os.close, fd)
+            stack.callback(_terminal.reset, _terminal.set(fd))
+        yield
+
 
 def can_prompt() -> bool:
-    return is_terminal(sys.stdin) and is_terminal(sys.stderr)
+    return _terminal.get(None) is not None and is_terminal(sys.stderr)
 
 
 async def prompt_for_approvals(engine: Service, view: RunView, after: int, interrupts: Interrupts) -> bool:
@@ -114,6 +129,6 @@ class _Prompt:
 async def _read_line(prompt: str) -> str:
     """Read a line from the line-buffered terminal. Return "" at EOF."""
     note(prompt, end="")
-    fd = sys.stdin.fileno()
+    fd = _terminal.get()
     await trio.lowlevel.wait_readable(fd)
     return os.read(fd, MAX_LINE).decode(errors="replace").strip()

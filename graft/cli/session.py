@@ -16,7 +16,7 @@ from graft.app.data_directory import require_data_directory
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.runs import generation_started_at, last_event, last_resumed_at
-from graft.cli.approval_prompt import can_prompt, prompt_for_approvals
+from graft.cli.approval_prompt import can_prompt, prompt_for_approvals, reserve_terminal
 from graft.cli.follow import DEFAULT, detached_text, follow
 from graft.cli.options.verbosity import Verbosity
 from graft.cli.other_runs import OtherRuns
@@ -42,7 +42,8 @@ def run_with_service(
     if not (create or location.is_remote):
         require_data_directory(location.data)
     os.environ.update(terminal_variables())
-    return run_in_loop(lambda: with_service(location, interrupts, note, body, ephemeral=ephemeral), interrupts)
+    with reserve_terminal():
+        return run_in_loop(lambda: with_service(location, interrupts, note, body, ephemeral=ephemeral), interrupts)
 
 
 def run_detached(location: Location, interrupts: Interrupts, body: Body, *, for_schedules: bool = False) -> int:

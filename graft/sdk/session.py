@@ -685,8 +685,7 @@ class Session:
         waiting = None
         while run := await self._monitor.wait(run_id, waiting):
             if (waiting := run.waiting) is not None:
-                async with self._fetches:
-                    awaited = await self._resume_awaited(run_id)
+                awaited = await self._resume_awaited(run_id) if run.awaited_run else []
                 if awaited is None:
                     waiting = None
                     continue
@@ -701,8 +700,9 @@ class Session:
     async def _resume_awaited(self, run_id: str) -> list[str] | None:
         """Return the ids of the runs that a blocked run waits for, or None after resuming one of them."""
         with suppress(UnknownRun):
-            view = await self._service.get(run_id, brief=True)
-            awaited = [other async for other in RelatedRuns(self._service).awaited(view)]
+            async with self._fetches:
+                view = await self._service.get(run_id, brief=True)
+                awaited = [other async for other in RelatedRuns(self._service).awaited(view)]
             interrupted = [other.run_id for other in awaited if other.is_interrupted]
             for other_id in interrupted:
                 await self._resume(other_id)

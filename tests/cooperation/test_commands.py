@@ -6,41 +6,18 @@ import signal
 import pytest
 
 from graft.dispatch.environment_fingerprints import FingerprintFiles
-from tests.support.terminals import Program, Terminal, graft_process
-from tests.support.waiting import until_sync
+from tests.cooperation.steps import RED, SEEN, edit_flows, exists, kill_at, run, statuses, wait_for_file
+from tests.support.terminals import Program, Terminal
 
 release = pytest.mark.release
-RED = {"COLOR": "red"}
-SEEN = {"result": "red v1 project"}
-
-
-def run(project, *args, code=0, env=RED, cwd=None):
-    status, out, err = graft_process(*args, cwd=cwd or project, env=env)
-    assert status == code, out + err
-    return out, err
-
-
-def statuses(project):
-    records = map(json.loads, run(project, "runs", "--json")[0].splitlines())
-    return {record["run"]: record["status"] for record in records}
-
-
-def kill_at(project, marker, *args, env=RED):
-    with Program(*args, cwd=project, env=env):
-        until_sync((project / marker).exists)
-
-
-def edit_flows(project):
-    file = project / "flows.py"
-    file.write_text(file.read_text().replace(" v1 ", " v2 "))
 
 
 @pytest.mark.slow
 def test_resuming_a_killed_starter_resumes_every_generation_with_its_code_and_directory(project):
     kill_at(project, "leaf.began", "run", "flows.py:top", "--gate", "go", "--id", "top")
     edit_flows(project)
-    (project / "go").touch()
-    out, err = run(project, "resume", "--data", str(project / ".graft"), cwd=project.parent)
+    project.write("go", "")
+    out, err = run(project, "resume", "--data", str(project.data), cwd=project.directory.parent)
     assert json.loads(out) == SEEN
     assert "resume top (top)" in err
     assert "graft logs middle" in err
@@ -51,10 +28,10 @@ def test_resuming_a_killed_starter_resumes_every_generation_with_its_code_and_di
 def test_a_command_that_exits_first_says_how_to_resume_the_started_runs(project):
     _, err = run(project, "run", "flows.py:forget", "--count", "2", "--id", "f")
     assert "run f leaves 2 started runs unfinished: leaf0, leaf1; continue with `graft resume f`" in err
-    (project / "go").touch()
+    project.write("go", "")
     _, err = run(project, "resume", "f", env={"COLOR": "blue"})
     assert err.count("differs in COLOR") == 1
-    assert [(project / f"leaf{n}.seen").read_text() for n in (0, 1)] == ["blue v1 project"] * 2
+    assert [project.read(f"leaf{n}.seen") for n in (0, 1)] == ["blue v1 project"] * 2
     assert "already finished" in run(project, "resume", "f", code=2)[1]
 
 
@@ -63,27 +40,27 @@ def test_a_started_run_keeps_its_code_and_directory_after_its_starter_is_removed
     run(project, "run", "flows.py:forget", "--id", "f")
     run(project, "rm", "f")
     edit_flows(project)
-    (project / "go").touch()
-    out, _ = run(project, "resume", "leaf0", "--data", str(project / ".graft"), cwd=project.parent)
+    project.write("go", "")
+    out, _ = run(project, "resume", "leaf0", "--data", str(project.data), cwd=project.directory.parent)
     assert json.loads(out) == SEEN
 
 
 @release
 def test_fingerprints_that_a_crash_has_lost_are_inherited_again(project):
     kill_at(project, "leaf.began", "run", "flows.py:top", "--gate", "go", "--id", "top")
-    files = FingerprintFiles(project / ".graft")
+    files = FingerprintFiles(project.data)
     for run_id in ("middle", "leaf"):
         files.remove(run_id)
-    (project / "go").touch()
-    out, _ = run(project, "resume", "leaf", "--data", str(project / ".graft"), cwd=project.parent)
+    project.write("go", "")
+    out, _ = run(project, "resume", "leaf", "--data", str(project.data), cwd=project.directory.parent)
     assert json.loads(out) == SEEN
 
 
 @release
 def test_a_command_waits_for_a_started_run_that_will_signal_its_run(project):
-    with Program("run", "flows.py:collector", "--gate", "go", cwd=project, env=RED) as program:
+    with Program("run", "flows.py:collector", "--gate", "go", cwd=project.directory, env=RED) as program:
         program.see("waiting for run reporter; `graft logs reporter --follow` shows its output")
-        (project / "go").touch()
+        project.write("go", "")
         assert program.end() == 0
     assert json.loads(program.out) == SEEN
 
@@ -92,7 +69,7 @@ def test_a_command_waits_for_a_started_run_that_will_signal_its_run(project):
 def test_repeating_a_killed_command_resumes_the_runs_that_it_started(project):
     command = ("run", "flows.py:collector", "--gate", "go", "--id", "c")
     kill_at(project, "reporter.began", *command)
-    (project / "go").touch()
+    project.write("go", "")
     assert json.loads(run(project, *command)[0]) == SEEN
 
 
@@ -107,7 +84,7 @@ def test_an_approval_in_an_awaited_run_ends_the_command_and_is_named(project):
 
 @release
 def test_a_terminal_prompts_for_the_approval_of_an_awaited_run(project):
-    with Terminal("run", "flows.py:patient", cwd=project, env=RED) as terminal:
+    with Terminal("run", "flows.py:patient", cwd=project.directory, env=RED) as terminal:
         terminal.see("approve? y, n")
         terminal.press("y\n")
         assert terminal.end() == 0
@@ -123,11 +100,11 @@ def test_an_uncertain_step_in_an_awaited_run_gives_its_exit_code(project):
 
 @release
 def test_a_command_lets_the_once_step_of_a_started_run_finish(project):
-    with Program("run", "flows.py:payer", "--id", "p", cwd=project, env=RED) as program:
+    with Program("run", "flows.py:payer", "--id", "p", cwd=project.directory, env=RED) as program:
         program.see("waiting for the cleanup or the `once` steps of stuck")
-        (project / "go").touch()
+        project.write("go", "")
         assert program.end() == 0
-    assert not (project / "stuck.began").exists()
+    assert not exists(project, "stuck.began")
     assert json.loads(run(project, "resume", "p")[0]) == SEEN
 
 
@@ -135,9 +112,9 @@ def test_a_command_lets_the_once_step_of_a_started_run_finish(project):
 @pytest.mark.parametrize("wait", ["true", "false"])
 def test_a_flow_resumes_the_interrupted_run_that_it_messages(project, wait):
     run(project, "run", "flows.py:listener", "--id", "l", code=3)
-    (project / "params.json").write_text(f'{{"to": "l", "wait": {wait}}}')
+    project.write("params.json", f'{{"to": "l", "wait": {wait}}}')
     _, err = run(project, "run", "flows.py:sender", "--params-file", "params.json", env=RED | {"HARMLESS": "1"})
-    assert (project / "listener.seen").read_text() == "red v1 project"
+    assert project.read("listener.seen") == "red v1 project"
     assert "run l continues in this command's environment, which differs in HARMLESS" in err
 
 
@@ -147,7 +124,7 @@ def test_a_command_says_why_it_cannot_resume_the_run_that_it_waits_for(project):
     _, err = run(project, "run", "flows.py:sender", "--to", "l", code=3, env={"DB_HOST": "two"})
     assert "run l was started with a different DB_HOST" in err
     assert "graft resume l" in err
-    assert not (project / "listener.began").exists()
+    assert not exists(project, "listener.began")
 
 
 @release
@@ -161,29 +138,29 @@ def test_runs_that_wait_for_each_other_end_the_command(project):
 
 @release
 def test_ctrl_c_cancels_an_owned_run_and_waits_for_its_cleanup(project):
-    with Program("run", "flows.py:owner", cwd=project, env=RED) as program:
-        until_sync((project / "tidy.began").exists)
+    with Program("run", "flows.py:owner", cwd=project.directory, env=RED) as program:
+        wait_for_file(project, "tidy.began")
         program.send(signal.SIGINT)
-        until_sync((project / "cleanup.began").exists)
-        (project / "go").touch()
+        wait_for_file(project, "cleanup.began")
+        project.write("go", "")
         assert program.end() == 4
     assert list(statuses(project).values()) == ["cancelled"] * 2
-    assert (project / "cleanup.seen").exists()
+    assert exists(project, "cleanup.seen")
 
 
 @release
 def test_cancelling_a_killed_starter_runs_the_cleanup_of_its_owned_run(project):
     kill_at(project, "tidy.began", "run", "flows.py:owner", "--id", "o")
-    (project / "go").touch()
+    project.write("go", "")
     run(project, "cancel", "o", env=RED | {"HARMLESS": "1"})
     assert list(statuses(project).values()) == ["cancelled"] * 2
-    assert (project / "cleanup.seen").read_text() == "red v1 project"
+    assert project.read("cleanup.seen") == "red v1 project"
 
 
 @release
 def test_ctrl_c_leaves_a_run_with_an_id_resumable(project):
-    with Program("run", "flows.py:middle", "--gate", "go", "--id", "m", cwd=project, env=RED) as program:
-        until_sync((project / "leaf.began").exists)
+    with Program("run", "flows.py:middle", "--gate", "go", "--id", "m", cwd=project.directory, env=RED) as program:
+        wait_for_file(project, "leaf.began")
         program.send(signal.SIGINT)
         assert program.end() == 4
     assert "run m leaves 1 started run unfinished: leaf; continue with `graft resume m`" in program.err
@@ -196,8 +173,8 @@ def test_an_ephemeral_command_warns_that_started_runs_are_lost(project):
 
 @release
 def test_an_owner_does_not_stay_for_its_started_runs_because_another_command_has_called(project):
-    with Program("run", "flows.py:middle", "--gate", "never", "--id", "m", cwd=project, env=RED) as program:
-        until_sync((project / "leaf.began").exists)
+    with Program("run", "flows.py:middle", "--gate", "never", "--id", "m", cwd=project.directory, env=RED) as program:
+        wait_for_file(project, "leaf.began")
         run(project, "cancel", "m")
         assert program.end() == 4
     assert "graft resume m" in program.err

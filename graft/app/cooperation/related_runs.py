@@ -17,13 +17,12 @@ from graft.api.runs import RunSummary, RunView
 from graft.errors import Denied, RunConflict, UnknownRun, UsageError
 from graft.formatting import counted, join_names
 from graft.ids import HOOK_MARK
-from graft.statuses import FINAL, PEER, SIGNAL
+from graft.statuses import FINAL, SIGNAL
 
 
 def awaited_ids(view: RunView) -> list[str]:
     """Return the ids of the runs that a run's steps are waiting for."""
-    steps = (step for step in walk_steps(view.steps) if step.status == "waiting" and step.reason.startswith(PEER))
-    return list(dict.fromkeys(step.other_run for step in steps if step.other_run))
+    return list(dict.fromkeys(step.other_run for step in walk_steps(view.steps) if step.awaits_run))
 
 
 def describe_unfinished(run_id: str, descendants: Sequence[str]) -> str:
