@@ -175,7 +175,8 @@ class RunSummary:
         generation: Starts at 1, and increases when the run is reopened by a retry or an upgrade.
         paused: The cause of the pause, or "" if the run is not paused.
         idle: The (start, end) intervals during which it was paused, interrupted, or finished until a retry.
-        waiting: The user input or the app's worker that it needs, or None if it can continue by itself.
+        waiting: The user input or the app's worker that it needs, or None if it can continue by itself. If
+            it waits for other runs, this includes what those need.
         schedule: The schedule that started it, if any. `scheduled_for` is the scheduled time.
         is_left: True if it is paused and its process has exited without recording an interruption.
         started_by: The user who started it, `schedule:NAME` or `trigger:NAME`. Empty for a hook, or if unknown.

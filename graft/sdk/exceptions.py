@@ -47,7 +47,7 @@ class RunBlocked(GraftError):
     """A run cannot continue until an operator resolves an uncertain step, or retries a parked one.
 
     Attributes:
-        run_id: The id of the run.
+        run_id: The id of the run with that step, which may be one that the awaited run waits for.
         step: The path of the step.
     """
 

@@ -118,3 +118,32 @@ async def circle(other: str) -> None:
 @flow
 async def by_name(name: str = "leaf") -> str:
     return await graft.arun(name, {})
+
+
+@flow(concurrency={"key": "turn"})
+async def exclusive(name: str, gate: str = "") -> str:
+    return await observe(name, gate)
+
+
+@flow
+async def enqueue(wait: bool = False) -> None:
+    other = await graft.astart(exclusive, {"name": "queued"}, id="queued")
+    if wait:
+        await other.result()
+
+
+@task
+def process_id() -> int:
+    return os.getpid()
+
+
+@flow
+async def small() -> int:
+    return await process_id()
+
+
+@flow
+async def many(count: int) -> int:
+    """Return the number of processes that the tasks of `count` runs have used."""
+    runs = [await graft.astart(small, {}) for _ in range(count)]
+    return len({await run.result() for run in runs})

@@ -2,12 +2,14 @@
 
 import json
 import signal
+import subprocess
+import sys
 
 import pytest
 
-from graft.dispatch.environment_fingerprints import FingerprintFiles
+from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles
 from tests.cooperation.steps import RED, SEEN, edit_flows, exists, kill_at, run, statuses, wait_for_file
-from tests.support.terminals import Program, Terminal
+from tests.support.terminals import Program, Terminal, environment
 
 release = pytest.mark.release
 
@@ -178,3 +180,53 @@ def test_an_owner_does_not_stay_for_its_started_runs_because_another_command_has
         run(project, "cancel", "m")
         assert program.end() == 4
     assert "graft resume m" in program.err
+
+
+@release
+def test_a_queued_run_gets_the_environment_of_a_starter_that_is_gone_by_its_first_step(project):
+    holder = project.start("run", "flows.py:exclusive", "--name", "holder", "--gate", "go", COLOR="blue")
+    wait_for_file(project, "holder.began")
+    run(project, "run", "flows.py:enqueue", "--id", "e")
+    run(project, "rm", "e")
+    edit_flows(project)
+    project.write("go", "")
+    assert holder.end() == 0
+    assert project.read("queued.seen") == SEEN["result"]
+
+
+@release
+def test_a_command_names_the_interrupted_run_behind_which_its_awaited_run_is_queued(project):
+    kill_at(project, "holder.began", "run", "flows.py:exclusive", "--name", "holder", "--gate", "go", "--id", "holder")
+    assert (
+        "run holder, which holds the key" in run(project, "run", "flows.py:enqueue", "--wait", "--id", "e", code=3)[1]
+    )
+    code = "import graft\ngraft.get_run('e').result(timeout=600)"
+    with subprocess.Popen(
+        [sys.executable, "-c", code], cwd=project.directory, env=environment(**RED), stderr=subprocess.PIPE, text=True
+    ) as program:
+        try:
+            assert program.stderr.readline() == "graft: run e is waiting: run holder, which is interrupted\n"
+        finally:
+            program.kill()
+
+
+@release
+def test_many_started_runs_share_the_host_of_their_starter(project):
+    project.start("run", "flows.py:leaf", "--gate", "never", COLOR="blue")
+    wait_for_file(project, "leaf.began")
+    assert json.loads(run(project, "run", "flows.py:many", "--count", "200")[0]) == {"result": 1}
+
+
+def test_inherited_fingerprints_share_the_sync_that_precedes_a_removal(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr("graft.dispatch.environment_fingerprints.sync_directory", synced.append)
+    files = FingerprintFiles(tmp_path)
+    fingerprint = Fingerprint(b"salt", {})
+    files.write("starter", fingerprint)
+    for number in range(100):
+        files.write(f"child{number}", fingerprint, is_inherited=True)
+    assert len(synced) == 1
+    files.remove("starter")
+    files.remove("child0")
+    assert len(synced) == 2
+    assert files.read("child1") == fingerprint

@@ -52,7 +52,7 @@ graft.run(parent, id="parent")
 def test_a_program_says_what_it_leaves_and_repeating_it_resumes_that(project):
     start = "import graft, flows\ngraft.run(flows.forget, id='f')\n"
     done = project.python(start, **RED)
-    assert "graft: run f leaves 1 started run unfinished: leaf0; continue with `graft resume f`" in done.stderr
+    assert "graft: run f leaves 1 started run unfinished: leaf0; continue with `graft resume f --data" in done.stderr
     project.write("go", "")
     project.python(WAIT + start + "wait_for('leaf0.seen')", **RED)
     assert project.read("leaf0.seen") == "red v1 project"
@@ -63,7 +63,7 @@ def test_shutdown_says_what_it_leaves(project):
     code = (
         "import graft, flows, sys\ngraft.run(flows.forget, id='f')\ngraft.shutdown()\nprint('after', file=sys.stderr)"
     )
-    assert project.python(code).stderr.endswith("continue with `graft resume f`\nafter\n")
+    assert project.python(code).stderr.endswith(f"continue with `graft resume f --data {project.data}`\nafter\n")
 
 
 @release
@@ -139,10 +139,10 @@ def test_result_names_the_approval_of_an_awaited_run(project):
 def test_result_raises_if_the_awaited_run_cannot_be_resumed_here(project):
     run(project, "run", "flows.py:listener", "--id", "l", code=3, env={"DB_HOST": "one"})
     code = """
-        import graft, flows
+        import graft.errors, flows
         try:
             graft.run(flows.sender, {"to": "l"})
-        except graft.RunConflict as error:
+        except graft.errors.RunConflict as error:
             print(error)
     """
     assert "run l was started with a different DB_HOST" in project.python(code, DB_HOST="two").stdout

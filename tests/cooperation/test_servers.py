@@ -140,6 +140,11 @@ def test_a_server_leaves_the_started_runs_of_a_local_command_to_their_environmen
     assert json.loads(run(project, "resume", "leaf0")[0]) == SEEN
 
 
+def signal_and_wait(project, run_id, name, **variables):
+    code = f"import graft, json\nrun = graft.get_run({run_id!r})\nrun.signal({name!r})\nprint(json.dumps(run.result()))"
+    return json.loads(project.python(code, **variables).stdout)
+
+
 def write_bundled(project, hosts):
     project.write("bundle/bundled.py", BUNDLED.replace("HOSTS", repr(hosts)))
     project.write("bundle/data.txt", "first")
@@ -156,7 +161,7 @@ def check_bundled(project, hosts, variables, between=lambda: None):
     run(project, "deploy", "bundle/bundled.py:parent", env=variables)
     run(project, "rm", "parent", "child", env=variables)
     between()
-    data, own_scratch = json.loads(run(project, "signal", "grandchild", "begin", env=variables)[0])["result"]
+    data, own_scratch = signal_and_wait(project, "grandchild", "begin", **variables)
     assert data == "first"
     assert own_scratch != scratch
 
@@ -184,7 +189,7 @@ def test_an_app_starts_runs_on_its_current_release_and_a_plain_flow_survives_one
     old = project.worker("shop:app", RELEASE="r1")
     run(project, "run", "order", "--id", "o", code=3)
     project.worker("shop:app", RELEASE="r2")
-    assert json.loads(run(project, "signal", "o", "go")[0]) == {"result": ["r1", "r2"]}
+    assert signal_and_wait(project, "o", "go") == ["r1", "r2"]
     old.send(signal.SIGTERM)
     old.end()
-    assert json.loads(run(project, "signal", "plain", "go")[0]) == {"result": ["r1", "r2"]}
+    assert signal_and_wait(project, "plain", "go") == ["r1", "r2"]

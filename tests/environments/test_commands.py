@@ -262,3 +262,32 @@ def test_param_keeps_the_env_file_flag(project):
     project.write(".env", "A=1")
     project.variables["GRAFT_ENV_FILE"] = ".env"
     project.graft("run flow.toml --env-file absent")
+
+
+STARTER = """
+import graft
+import steps
+
+@graft.task
+def record() -> None:
+    steps.record()
+
+@graft.flow
+async def child() -> None:
+    await record()
+
+@graft.flow
+async def parent() -> None:
+    for _ in range(2):
+        await graft.arun(child, {})
+"""
+
+
+@pytest.mark.release
+def test_a_started_run_has_the_environment_of_its_starter(project):
+    project.write("flow.py", header("tiny==2", "graft-flow") + STARTER)
+    project.graft("run flow.py:parent")
+    assert project.seen() == "22"
+    with project.member(builds="true") as server:
+        project.graft(f"run flow.py:parent {server}")
+    assert project.seen() == "22"

@@ -14,7 +14,7 @@ from graft.api.json_records import walk_steps
 from graft.api.operations import Resume
 from graft.api.protocol import RunReader, Service
 from graft.api.runs import RunSummary, RunView
-from graft.errors import Denied, RunConflict, UnknownRun, UsageError
+from graft.errors import Denied, Rejected, RunConflict, StorageError, UnknownRun, UsageError
 from graft.formatting import counted, join_names
 from graft.ids import HOOK_MARK
 from graft.statuses import FINAL, SIGNAL
@@ -77,16 +77,28 @@ class RelatedRuns:
         is_in_tree = dict.fromkeys(run_ids, True)
         descendants = []
         for run in reversed(live):
-            chain: dict[str, None] = {}
-            ancestor = await self._starter_of(run) if run.started_at >= since else None
-            while ancestor is not None and ancestor.run_id not in is_in_tree and ancestor.run_id not in chain:
-                chain[ancestor.run_id] = None
-                ancestor = await self._starter_of(ancestor) if ancestor.started_at >= since else None
-            descends = ancestor is not None and is_in_tree.get(ancestor.run_id, False)
-            is_in_tree.update(dict.fromkeys(chain, descends))
-            if descends:
+            if await self._descends(run, is_in_tree, since):
                 descendants.append(run)
         return descendants
+
+    async def _descends(self, run: RunSummary, is_in_tree: dict[str, bool], since: int) -> bool:
+        """Follow a run's starters until `is_in_tree` knows one, and add those on the way to it."""
+        chain: set[str] = set()
+        descends = False
+        while run.starter and run.started_at >= since:
+            starter_id = run.starter.partition(HOOK_MARK)[0]
+            starter = await self._starter_of(run)
+            is_replaced = starter is None and self._starters[starter_id] is not None
+            if is_replaced or starter_id in chain:
+                break
+            # A caller may ask about a run that has been removed since.
+            if starter is None or starter_id in is_in_tree:
+                descends = is_in_tree.get(starter_id, False)
+                break
+            chain.add(starter_id)
+            run = starter
+        is_in_tree.update(dict.fromkeys(chain, descends))
+        return descends
 
     async def awaited(self, view: RunView) -> AsyncGenerator[RunView, None]:
         """Yield the runs that a run waits for, directly or through others, nearest first. Some may have just ended."""
@@ -159,7 +171,7 @@ async def resume_all(service: Service, runs: Iterable[RunSummary], notify: Calla
             continue
         try:
             await resume_interrupted(service, run.run_id)
-        except (UsageError, Denied) as error:
+        except (UsageError, Denied, Rejected, StorageError) as error:
             refusals.append(error)
         else:
             resumed.append(run.run_id)

@@ -185,8 +185,14 @@ class RunReader:
         if run.status == "queued" and not run.paused and self._waits is not None:
             return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
-        waiting = blocking_reason(self._view, run, self._steps_of(run), self._paths, wall)
+        waiting = blocking_reason(self._view, run, self._steps_of(run), self._paths, wall, self._key_holders)
         return summary(run, waiting, first_awaited_run(self._steps_of(run), wall))
+
+    def _key_holders(self, run: Run) -> list[int]:
+        """Return the runs that hold the concurrency key of a queued run, which only a live engine knows."""
+        if self._waits is None:
+            return []
+        return sorted(owner[0] for owner in self._waits.engine.state.keys.holders.get(run.waits_for, ()))
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)
@@ -213,6 +219,8 @@ class RunReader:
         )
         if run.hooks:
             view = evolve(view, hooks=tuple(map(self._summary, self._view.hooks_of(run, MAX_HOOKS))))
+        if view.awaited_run and view.waiting is None:  # That run may be queued behind a blocked one.
+            return evolve(view, waiting=self._summary(run).waiting)
         if run.status != "queued" or run.paused or self._waits is None:
             return view
         return evolve(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Generator, Iterable, Iterator
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -523,11 +523,19 @@ def step_reason(view: StateView, step: Step) -> str:
     )
 
 
-def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Paths, wall: int = 0) -> str | None:
+def blocking_reason(
+    view: StateView,
+    run: Run,
+    steps: Iterable[Step],
+    paths: Paths,
+    wall: int = 0,
+    key_holders: Callable[[Run], Sequence[int]] = lambda run: (),
+) -> str | None:
     """Describe the user action that blocks a run, or return None if it has finished or can make progress.
 
     `steps` must include all live steps. Waits that expired by the engine's wall time `wall` do not block. A step that
-    waits for another run is blocked exactly if that run is, so the description may name other runs.
+    waits for another run is blocked exactly if that run is, so the description may name other runs. If that run is
+    queued, it depends on the runs that `key_holders` returns for it.
     """
     if run.status in FINAL:
         return None
@@ -559,6 +567,9 @@ def blocking_reason(view: StateView, run: Run, steps: Iterable[Step], paths: Pat
         # Resuming a run also resumes the interrupted runs that it waits for.
         if other.paused and not (run.paused and other.paused == INTERRUPTED):
             reasons.append(f"run {unqualified(other.id)}, which is {condition(other.status, other.paused, None)}")
+            continue
+        if other.status == "queued" and (holders := key_holders(other)):
+            pending.extend(holders)
             continue
         blocked = _blocked_steps(view.live_steps(number), wall)
         if not blocked:
