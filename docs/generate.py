@@ -445,7 +445,8 @@ PYTHON_API = (
     (
         "Testing",
         "graft.testing",
-        "play PlayedRun Signal Approval StepCall simulate fault_plans FaultPlan plan_text StepEffect Declined",
+        "play PlayedRun Signal Request Approval OtherRun Reply StepCall simulate RunReport fault_plans FaultPlan "
+        "plan_text StepEffect Declined",
     ),
     ("Executor plug-ins", "graft.executors.interface", "Executor Job JobStatus JobStore JobRejected Unavailable"),
     ("Custom transports", "graft.transport.custom", "StreamTransport use_transport"),

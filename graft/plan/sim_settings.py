@@ -19,6 +19,7 @@ from attrs import evolve, field, frozen
 
 from graft.errors import UsageError
 from graft.plan.python_types import PythonType
+from graft.plan.records import Plan
 from graft.plan.trees import Tree, Type
 from graft.statuses import STATUSES
 
@@ -138,6 +139,9 @@ REAL_KINDS: Final = ("python", "run", "exec")
 STATE_VARIABLES: Final = ("tables", "files", "snapshot")
 """The variables with which invariants read what real tasks have written."""
 
+INTERACTION_VARIABLES: Final = ("published", "replies", "stream", "others")
+"""The variables with which invariants read what the callers of a run would see, and the other runs."""
+
 FREEZE: Final = "freeze"
 LOST_REPLY: Final = "lost_reply"
 NO_ANSWER: Final = "no_answer"
@@ -212,6 +216,24 @@ class RunSpec:
     after_ms: int = 0
 
 
+@frozen
+class OtherRunSpec:
+    """A run that exists before the simulated ones. `flow` is a key of `Simulation.flows`."""
+
+    flow: str
+    id: str = ""
+    alias: str = ""
+    params: Mapping[str, Any] = field(factory=dict, hash=False)
+
+
+@frozen(eq=False)
+class OtherFlow:
+    """A compiled flow that `Simulation.others` or `Simulation.deployed` refers to."""
+
+    plan: Plan
+    simulation: Simulation
+
+
 class FlowInvariant(msgspec.Struct, frozen=True):
     """A user-defined invariant and its source text."""
 
@@ -240,6 +262,9 @@ class Simulation:
         unattended: No operator retries parked steps or resolves uncertain ones.
         runs_all: All functions and commands are real, unless their mock says otherwise or they cannot run.
         app: The name of the app that the flow belongs to.
+        others: The runs that already exist, or None if the user has not listed them.
+        deployed: The flows that can be started by name, likewise.
+        flows: The flows that those two refer to. They are compiled after the flow itself.
     """
 
     members: int = 3
@@ -258,6 +283,9 @@ class Simulation:
     environment: TaskEnvironment = field(factory=TaskEnvironment)
     runs_all: bool = False
     app: str = ""
+    others: tuple[OtherRunSpec, ...] | None = None
+    deployed: tuple[str, ...] | None = None
+    flows: Mapping[str, OtherFlow] = field(factory=dict, hash=False)
 
     @property
     def real_steps(self) -> list[str]:

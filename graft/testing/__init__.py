@@ -1,8 +1,8 @@
 """Tools for testing flows.
 
-`play` runs a flow in memory with mocks, and with a `Signal` or an `Approval` for each wait. `@simulate` runs it on a
-simulated cluster with fault injection, and `fault_plans` lets Hypothesis choose the faults. `StepEffect` and `Declined`
-support models of external services, and `plan_text` supports snapshot tests. The pytest plugin collects
+`play` runs a flow in memory with mocks, and with a `Signal`, a `Request` or an `Approval` for each wait. `@simulate`
+runs it on a simulated cluster with fault injection, and `fault_plans` lets Hypothesis choose the faults. `StepEffect`
+and `Declined` support models of external services, and `plan_text` supports snapshot tests. The pytest plugin collects
 `*.flowtest.toml` files. `ExecutorContract` tests executor plug-ins, and `TransportContract` custom transports.
 
 Names are loaded lazily, because pytest imports this package wherever Graft is installed.
@@ -14,8 +14,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from graft.app.simulation.played_runs import Approval, Signal, StepCall
+    from graft.app.simulation.other_flows import OtherRun
+    from graft.app.simulation.played_runs import StepCall
+    from graft.app.simulation.scripted_answers import Approval, Request, Signal
+    from graft.sim.flow.cooperation.interaction import Reply
     from graft.sim.flow.models import Declined, StepEffect
+    from graft.sim.flow.runs import RunReport
     from graft.sim.flow.world import FlowResult
     from graft.testing.executor_contract import ExecutorContract
     from graft.testing.mock_runs import PlayedRun, play
@@ -25,13 +29,17 @@ if TYPE_CHECKING:
     from graft.testing.transport_contract import TransportContract
 
 _MODULES = {
-    "Approval": "graft.app.simulation.played_runs",
+    "Approval": "graft.app.simulation.scripted_answers",
     "Declined": "graft.sim.flow.models",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
+    "OtherRun": "graft.app.simulation.other_flows",
     "PlayedRun": "graft.testing.mock_runs",
-    "Signal": "graft.app.simulation.played_runs",
+    "Reply": "graft.sim.flow.cooperation.interaction",
+    "Request": "graft.app.simulation.scripted_answers",
+    "RunReport": "graft.sim.flow.runs",
+    "Signal": "graft.app.simulation.scripted_answers",
     "StepCall": "graft.app.simulation.played_runs",
     "StepEffect": "graft.sim.flow.models",
     "TransportContract": "graft.testing.transport_contract",
@@ -47,7 +55,11 @@ __all__ = [
     "ExecutorContract",
     "FaultPlan",
     "FlowResult",
+    "OtherRun",
     "PlayedRun",
+    "Reply",
+    "Request",
+    "RunReport",
     "Signal",
     "StepCall",
     "StepEffect",

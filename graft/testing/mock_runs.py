@@ -4,24 +4,33 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from attrs import field, frozen
+from attrs import Factory, evolve, field, frozen
 
 from graft.app.simulation.mocked_flows import CallingLine, NamedFlow
+from graft.app.simulation.other_flows import OtherRun
 from graft.app.simulation.played_runs import (
-    Approval,
-    Duration,
     Mocks,
     PlayedWorld,
-    Signal,
+    PlayOptions,
     StepCall,
     StepName,
     play_flow,
     restore_result,
 )
+from graft.app.simulation.scripted_answers import Approval, Duration, Request, RunName, Signal, describe_name, is_named
 from graft.errors import GraftError, UsageError
+from graft.sim.flow.cases import CaseResult
+from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
+from graft.sim.flow.runs import SimulatedRun
+
+
+class _Source(NamedTuple):
+    flow: NamedFlow | None
+    world: PlayedWorld
+    run: SimulatedRun
 
 
 @frozen
@@ -29,7 +38,7 @@ class PlayedRun:
     """The result of `play`.
 
     Methods accept a task, or a step name as `graft test` does (`charge`, `ship/label`, `charge.undo`). They raise
-    `UsageError` for an unknown name.
+    `UsageError` for an unknown name. The calls and counts of the run that `play` returns include those of its `others`.
 
     Attributes:
         status: The status of the run, which is `running` if it has not finished.
@@ -39,6 +48,13 @@ class PlayedRun:
         seconds: The duration in virtual time.
         story: The lines of the trace.
         calls: Each attempt of a task, a command or a request, in the order of starting.
+        id: The id of the run.
+        alias: Its alias, or "".
+        flow: The name of its flow.
+        state: The fields that it has published, as JSON data.
+        replies: The outcome of each request to it, in the order of arrival.
+        stream: The chunks that its tasks and their mocks have emitted, without those of attempts that were repeated.
+        others: The runs that were supplied or started, at any depth, in the order of starting.
     """
 
     status: str
@@ -50,9 +66,16 @@ class PlayedRun:
     _deeds: StepMeasures = field(repr=False, eq=False)
     _names: frozenset[str] = field(repr=False, eq=False)
     calls: tuple[StepCall, ...] = ()
-    _played: tuple[NamedFlow, PlayedWorld] | None = field(default=None, repr=False, eq=False)
+    _played: _Source | None = field(default=None, repr=False, eq=False)
+    id: str = ""
+    alias: str = ""
+    flow: str = ""
+    state: Mapping[str, Any] = Factory(dict)
+    replies: tuple[Reply, ...] = ()
+    stream: tuple[Any, ...] = ()
+    others: tuple[PlayedRun, ...] = field(default=(), repr=False)
 
-    def _source(self) -> tuple[NamedFlow, PlayedWorld]:
+    def _source(self) -> _Source:
         if self._played is None:
             raise UsageError("only a run that `play` has returned knows this")
         return self._played
@@ -63,16 +86,31 @@ class PlayedRun:
         Raises:
             GraftError: If the run has not finished, or has neither a result nor an error.
         """
-        flow, world = self._source()
-        if (error := world.exception()) is not None:
+        flow, world, run = self._source()
+        if (error := world.exception(run)) is not None:
             raise error
         if self.status != "succeeded":
             raise GraftError(f"the run is {self.status}, so it has no result", hint=self.story[-1])
-        return restore_result(flow, world, self.outputs)
+        return restore_result(flow, world.plan_of(run), self.outputs)
+
+    def other(self, name: RunName) -> PlayedRun:
+        """Return one of `others` by its id, its `"@alias"` or its flow. An alias names the newest run that has it.
+
+        Raises:
+            UsageError: If there is no such run, or the flow has several.
+        """
+        found = [other for other in self.others if is_named(name, other._source().run)]
+        if not found or (len(found) > 1 and not isinstance(name, str)):
+            ids = ", ".join(other.id for other in found or self.others) or "none"
+            problem = "there are several runs" if found else "there is no run"
+            raise UsageError(f"{problem} {describe_name(name)}", hint=f"`others` has: {ids}")
+        if isinstance(name, str):
+            return found[-1]
+        return evolve(found[0], played=found[0]._source()._replace(flow=name))
 
     def arguments(self, step: StepName) -> list[dict[str, Any]]:
         """Return the arguments of each attempt of a step. See `StepCall`."""
-        return [call.arguments for call in self._source()[1].calls_of(step)]
+        return [call.arguments for call in self._source().world.calls_of(step, self.calls)]
 
     def count(self, step: StepName) -> int:
         """Count a step's side effects. Effects with the same idempotency key count once."""
@@ -93,8 +131,8 @@ class PlayedRun:
 
     def _steps(self, step: StepName) -> list[str]:
         if isinstance(step, str):
-            return [step if step in self._names else self._source()[1].check_name(step)]
-        return sorted({call.step for call in self._source()[1].calls_of(step)})
+            return [step if step in self._names else self._source().world.check_name(step)]
+        return sorted({call.step for call in self._source().world.calls_of(step, self.calls)})
 
 
 def play(
@@ -103,24 +141,36 @@ def play(
     params: Mapping[str, Any] | None = None,
     mock: Mapping[Any, Any] | None = None,
     real: bool = False,
-    answers: Sequence[Signal | Approval] | None = None,
+    answers: Sequence[Signal | Request | Approval] | None = None,
     until: Duration | None = None,
+    others: Sequence[OtherRun] | None = None,
+    deployed: Sequence[NamedFlow] | None = None,
+    seed: int = 0,
+    allow_failed_runs: bool = False,
 ) -> PlayedRun:
-    """Run a flow once in this process, on the real engine and in virtual time.
+    """Run a flow once in this process, on the real engine and in virtual time, with the runs that it starts.
 
     Args:
         flow: The flow to run.
         params: Values for the flow's params.
-        mock: A mock for each task or step name. It is a function, or a dict in the form of `[sim.mock]`, such as
+        mock: A mock for each task, flow or step name. It is a function, or a dict in the form of `[sim.mock]`, such as
             `{"returns": "ch_1", "latency": "2m"}`, whose `returns` may be a function too. The function gets a task's
-            arguments, or those keys of `StepCall.arguments` that it names.
+            arguments, a flow's params, or those keys of `StepCall.arguments` that it names. A flow can also be replaced
+            by an async flow.
         real: Call the tasks that have no mock, instead of generating their results. Commands and requests never run.
-        answers: The only signals and approvals that the run gets. By default, every wait is answered.
+        answers: The only signals, requests and approvals that come from outside. By default, every wait is answered,
+            except those that are left to other runs.
         until: Stop after this much virtual time, if the run has not finished. The default is 400 days.
+        others: The runs that already exist. With this argument, addressing any other raises `UnknownRun` in the flow.
+        deployed: The flows that can be started by name. With this argument, any other name raises `UnknownFlow`.
+        seed: Any other than 0 delays some calls between runs, and so varies their order.
+        allow_failed_runs: Accept that another run fails and no run awaits it.
 
     Raises:
         InvalidFlow: If the flow does not compile, or a mock does not match it.
-        UsageError: If a mock or an answer is invalid, or names an unknown step.
+        UsageError: If a mock or an answer is invalid, or names an unknown step or run, or if the flow needs a run or a
+            deployed flow that was not supplied.
+        GraftError: If runs wait for each other forever, or another run fails and no run awaits it.
         AssertionError: If an assertion in a mock fails. The flow cannot catch that.
 
     Example::
@@ -130,16 +180,46 @@ def play(
     """
     frame = sys._getframe(1)
     caller = CallingLine(frame.f_code.co_filename, frame.f_lineno)
-    world, result = play_flow(flow, params or {}, Mocks.of(mock or {}), answers, caller, real=real, until=until)
+    options = PlayOptions(
+        params=params or {},
+        mocks=Mocks.of(mock or {}),
+        real=real,
+        answers=answers,
+        until=until,
+        others=others,
+        deployed=deployed,
+        seed=seed,
+        allow_failed_runs=allow_failed_runs,
+    )
+    world, result = play_flow(flow, options, caller)
+    played_others = tuple(_played_run(None, world, result, run) for run in world.others.runs.values())
+    return evolve(_played_run(flow, world, result, world.latest), others=played_others)
+
+
+def _played_run(flow: NamedFlow | None, world: PlayedWorld, result: CaseResult, run: SimulatedRun) -> PlayedRun:
+    report = world.report_of(run)
+    labels = world.cluster.labels
+    prefix = labels.path(report.id, "")
+    if prefix:
+        paths = [path for path in result.steps if path.startswith(prefix)]
+    else:
+        prefixes = tuple(labels.path(id, "") for id in world.others.runs)
+        paths = [path for path in result.steps if not path.startswith(prefixes)]
     return PlayedRun(
-        status=result.run.status,
-        outputs=result.outputs,
-        errors=result.errors,
-        steps={path: end.status for path, end in result.steps.items()},
+        status=report.status,
+        outputs=report.outputs or {},
+        errors=tuple(world.error_types(report.id)),
+        steps={path.removeprefix(prefix): result.steps[path].status for path in paths},
         seconds=result.seconds,
         story=tuple(line.text for line in result.run.story),
-        calls=tuple(world.calls),
-        deeds=world.checker.measures,
+        calls=tuple(call for run_id, call in world.calls if not prefix or run_id == report.id),
+        deeds=world.checker.measures.of_run(report.id, prefix) if prefix else world.checker.measures,
         names=frozenset(world.scenario.planned),
-        played=(flow, world),
+        played=_Source(flow, world, run),
+        id=report.id,
+        alias=report.alias,
+        flow=report.flow,
+        state=report.state,
+        replies=report.replies,
+        stream=report.stream,
     )

@@ -17,6 +17,7 @@ from attrs import define, evolve, field, frozen
 from graft.app.flows.loading import compile_flow
 from graft.app.simulation.advice import advise, explain_errors, explain_finding
 from graft.app.simulation.mocked_flows import NamedFlow
+from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import apply_mocks, load_mocks
 from graft.errors import UsageError
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
@@ -66,7 +67,7 @@ class TestedFlow:
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
-        simulation = evolve(simulation, runs_all=real)
+        simulation = with_other_flows(evolve(simulation, runs_all=real))
         tier = choose_tier(tier, simulation)
         if real and tier == CORE:
             raise UsageError('real=True and tier="core" are mutually exclusive')

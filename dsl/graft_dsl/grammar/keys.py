@@ -185,6 +185,15 @@ SIM_RUN = Fields(
     },
     example='{ after = "2s", params = { env = "prod" } }',
 )
+SIM_OTHER = Fields(
+    {
+        "flow": KeySpec(Text(plain=True), "its flow, as `file.py:name` or a path, relative to this one", required=True),
+        "id": KeySpec(Text(plain=True), "its id"),
+        "alias": KeySpec(Text(plain=True), "its alias, instead of an id"),
+        "params": KeySpec(TableOf(Anything()), "its params"),
+    },
+    example='{ flow = "stock.py:stock", id = "stock-pen" }',
+)
 SIM_ROUTE = Fields(
     {
         "model": KeySpec(OneOf(tuple(MODELS), or_class=True), "the model that handles each request"),
@@ -201,6 +210,8 @@ SIM = Fields(
         ),
         "params": KeySpec(TableOf(Anything()), "params for all runs"),
         "runs": KeySpec(ListOf(SIM_RUN, min_length=1), "concurrent runs to simulate (default: one)"),
+        "others": KeySpec(ListOf(SIM_OTHER), "the runs that already exist, for an async flow to address"),
+        "deployed": KeySpec(ListOf(Text(plain=True)), "the flows that an async flow can start by their names"),
         "mock": KeySpec(TableOf(MOCK, "name of a step"), "mock behavior, by step"),
         "invariant": KeySpec(ListOf(INVARIANT), "the invariants to check"),
         "http": KeySpec(

@@ -15,6 +15,7 @@ from graft_dsl.grammar.keys import (
     SCHEDULE,
     SECRET,
     SIM,
+    SIM_OTHER,
     SIM_RUN,
     STATE_FIELD,
     TOP_LEVEL_KEYS,
@@ -58,7 +59,8 @@ def _simulation() -> Iterator[str]:
     yield from ("The faults, by class:", "", "| class | fault | what happens |", "| --- | --- | --- |")
     for group, names in FAULT_CLASSES.items():
         yield from (f"| `{group}` | `{name}` | {FAULTS[name]} |" for name in names)
-    yield from ("", "### `[[sim.runs]]`", "", *_fields(SIM_RUN), "### `[sim.mock.STEP]`", "", *_fields(MOCK))
+    yield from ("", "### `[[sim.runs]]`", "", *_fields(SIM_RUN))
+    yield from ("### `[[sim.others]]`", "", *_fields(SIM_OTHER), "### `[sim.mock.STEP]`", "", *_fields(MOCK))
     yield from ("The models:", "", "| model | description | fields |", "| --- | --- | --- |")
     for name, model in MODELS.items():
         read = "; ".join(f"`world.{name}.{field}`: {spec.doc}" for field, spec in model.fields.items())

@@ -1,6 +1,7 @@
 """Replacement of a flow's `[sim]` table by a test case's.
 
-Step models are inherited from the flow, because the external systems are the same in every test.
+Step models, other runs and deployed flows are inherited from the flow, because the external systems are the same in
+every test.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from graft_dsl.diagnostics import At, Part, SourceLocation, SourceText
 from graft_dsl.toml.locations import Path
 
 SIM = "sim"
+INHERITED = ("others", "deployed")
 
 
 class SimOverride(msgspec.Struct, frozen=True, eq=False):
@@ -24,20 +26,23 @@ class SimOverride(msgspec.Struct, frozen=True, eq=False):
     places: Mapping[Path, Path]
 
     def apply_to(self, own: Any) -> Mapping[str, Any]:
-        """Return `table`, with missing step models filled in from the flow's table."""
+        """Return `table`, with what it inherits from the flow's table."""
+        table = {key: own[key] for key in INHERITED if isinstance(own, dict) and key in own} | dict(self.table)
         mocks, flow_mocks = self.table.get("mock", {}), own.get("mock") if isinstance(own, dict) else None
         if not isinstance(mocks, dict) or not isinstance(flow_mocks, dict):
-            return self.table
+            return table
         models = {
             step: {"model": mock["model"]} | mocks.get(step, {})
             for step, mock in flow_mocks.items()
             if isinstance(mock, dict) and "model" in mock and isinstance(mocks.get(step, {}), dict)
         }
-        return {**self.table, "mock": mocks | models}
+        return {**table, "mock": mocks | models}
 
     def is_inherited(self, at: Path) -> bool:
         """Return whether the key at `at` comes from the flow rather than the override."""
         mocks = self.table.get("mock", {})
+        if at[1:] and at[1] in INHERITED:
+            return at[1] not in self.table
         if at[:2] != (SIM, "mock") or len(at) < 3 or not isinstance(mocks, dict):
             return False
         return at[2] not in mocks or (at[3:4] == ("model",) and "model" not in mocks[at[2]])

@@ -19,6 +19,7 @@ from graft.plan.error_types import InvalidErrorType, canonical_type
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.params import limit_problems
 from graft.plan.sim_settings import (
+    INTERACTION_VARIABLES,
     INVARIANT_KINDS,
     LOST_REPLY,
     MAX_STEPS,
@@ -31,6 +32,7 @@ from graft.plan.sim_settings import (
     FlowInvariant,
     HttpRoute,
     Mock,
+    OtherRunSpec,
     OverlapQuery,
     RunSpec,
     Simulation,
@@ -57,6 +59,19 @@ _TARGET = re.compile(r"[\w.-]+:[\w.]+")
 
 _RUN: Any = ("record", (*RUN[1][:2], ("status", RUN_STATUS)))
 _NEXT: Any = ("list", ("record", (("node", "string"), ("with", ("optional", "record")))))
+_PUBLISHED: Any = "any"
+_STREAM: Any = ("list", "any")
+_REPLY_STATUS: Any = ("enum", ("pending", "replied", "rejected", "invalid", "unanswered"))
+_REPLIES: Any = ("list", ("record", (("name", "string"), ("data", "any"), ("status", _REPLY_STATUS), ("value", "any"))))
+_OTHER_FIELDS: Any = {
+    **dict.fromkeys(("id", "alias", "flow", "error"), "string"),
+    "status": RUN_STATUS,
+    "outputs": "any",
+    "published": _PUBLISHED,
+    "replies": _REPLIES,
+    "stream": _STREAM,
+}
+_OTHERS: Any = ("list", ("record", tuple(_OTHER_FIELDS.items())))
 _WAIT_ERRORS = ("rejected", NO_ANSWER)
 
 SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
@@ -189,6 +204,18 @@ def check_simulation(flow: FlowDecl) -> None:
     _read_params(flow, flow.sim, ("sim", "params"))
     for index, run in enumerate(flow.sim.get("runs", ())):
         _read_params(flow, run, ("sim", "runs", index, "params"))
+    for index, run in enumerate(flow.sim.get("others", ())):
+        _check_other_run(flow, run, ("sim", "others", index))
+
+
+def _check_other_run(flow: FlowDecl, run: dict[str, Any], at: tuple[str | int, ...]) -> None:
+    """Check an entry of `others`, and replace its params by their values. Their types belong to another flow."""
+    if ("id" in run) == ("alias" in run):
+        flow.report.error("GR023", "another run needs exactly one of `id` and `alias`", at)
+    try:
+        run["params"] = _literal_value(run["params"]) if "params" in run else {}
+    except ValueError as error:
+        flow.report.error("GR303", str(error), (*at, "params"))
 
 
 def _report_unknown_step(flow: FlowDecl, name: str, steps: dict[str, SimulatedStep], at: At, **extra: Any) -> None:
@@ -279,6 +306,7 @@ def _check_failures(flow: FlowDecl, kind: str, mock: Any, at: At) -> None:
 def _check_invariant(flow: FlowDecl, typing: ExpressionTyper, steps: dict[str, SimulatedStep], expr: Expr) -> None:
     types: dict[str, Any] = {"params": typing.params, "run": _RUN, "outputs": flow.result or "any"}
     types |= {"world": _world_type(flow, expr), **dict.fromkeys(STATE_VARIABLES, "any")}
+    types |= dict(zip(INTERACTION_VARIABLES, (_PUBLISHED, _REPLIES, _STREAM, _OTHERS), strict=True))
     for ref in expr.parsed.refs:
         name, _, arguments = ref.partition(" ")
         if not arguments:
@@ -389,6 +417,8 @@ def build_simulation(flow: FlowDecl) -> Simulation:
             if _declares_idempotency(step.node) or _is_deduplicated(step.node, sim.get("mock", {}).get(name, {}))
         ),
         runs=tuple(RunSpec(entry["params"], entry.get("after", 0)) for entry in sim.get("runs", ())),
+        others=tuple(OtherRunSpec(**entry) for entry in sim["others"]) if "others" in sim else None,
+        deployed=tuple(sim["deployed"]) if "deployed" in sim else None,
         overlaps=tuple(sim.get("overlaps", {}).values()),
         base=str(flow.base),
         environment=build_environment(flow),

@@ -26,6 +26,7 @@ from graft.app.flows.flow_environments import is_command_line, restart_command
 from graft.app.flows.loading import ALLOW_OUTSIDE, compile_flow
 from graft.app.flows.python_flows import python_target
 from graft.app.simulation.advice import advise, explain_coverage, explain_errors, explain_finding
+from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import RecordedMocks, apply_mocks
 from graft.errors import UsageError
 from graft.safe_text import one_line
@@ -126,7 +127,7 @@ class TierRuns:
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
         simulation = compiled.simulation.with_overrides(options.members, options.faults, unattended=options.unattended)
-        simulation = evolve(simulation, runs_all=options.real)
+        simulation = with_other_flows(evolve(simulation, runs_all=options.real))
         if options.recorded is not None:
             simulation = apply_mocks(compiled.plan, simulation, options.recorded)
         simulator = FlowSimulator.of(compiled.plan, simulation, make_tier(options.tier or CORE))

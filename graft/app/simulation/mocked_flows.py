@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 from graft.app.flows.flow_objects import base_of, compile_in_process
 from graft.app.flows.loading import compile_flow
 from graft.app.flows.validated_params import run_validators
+from graft.app.simulation.other_flows import with_other_flows
 from graft.plan.python_types import is_model
 from graft.plan.sim_settings import Expectation, Simulation
 from graft.plan.tags import describe, map_children, view
@@ -63,7 +64,7 @@ def compile_mocked(
 
 def run_mocked(compiled: Compiled, expected: Expectation) -> CaseResult:
     """Run a flow once with mocked steps, on its validated params."""
-    return run_case(without_validators(compiled.plan), validated(compiled), expected)
+    return run_case(without_validators(compiled.plan), with_other_flows(validated(compiled)), expected)
 
 
 def validated(compiled: Compiled) -> Simulation:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import os
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -22,27 +22,34 @@ from typing import Any, NamedTuple
 
 import msgspec
 import trio
-from attrs import Factory, evolve, field, frozen
+from attrs import Factory, evolve, frozen
 from msgspec.structs import replace
 
 from graft.app.analysis.suggestions import closest
+from graft.app.flows.flow_objects import base_of, compile_in_process
+from graft.app.flows.loading import compile_flow
+from graft.app.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
 from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
+from graft.app.simulation.other_flows import OtherRun, with_other_flows
+from graft.app.simulation.scripted_answers import Answer, Approval, Duration, ScriptedAnswers, microseconds
 from graft.async_flows.exceptions import StepFailed, from_record
-from graft.async_flows.scopes import to_seconds
 from graft.async_flows.values.flow_values import restore_flow_result
 from graft.engine import Applied
-from graft.engine.commands import AnswerWait
-from graft.engine.driver.state.answers import check_signal, form_answer
-from graft.engine.records import NONE
+from graft.engine.records import Run
 from graft.errors import GraftError, UsageError
-from graft.plan.actions import PythonAction, WaitAction
-from graft.plan.calls import is_async, needs_coroutine, signal_text
+from graft.ids import HOOK_MARK
+from graft.plan import Plan
+from graft.plan.actions import PythonAction
+from graft.plan.calls import REQUEST_PREFIX, is_async, needs_coroutine
 from graft.plan.hooks import step_name as hook_name
-from graft.plan.sim_settings import Expectation
-from graft.plan.tags import escape_input
+from graft.plan.peers import ALIAS_PREFIX
+from graft.plan.sim_settings import Expectation, OtherFlow, OtherRunSpec, Simulation
 from graft.plan.validators import is_validator, without_validators
 from graft.sim.flow.cases import CaseResult, CaseWorld, finish_case, prepare_case
-from graft.sim.flow.interfaces import NOTHING_KNOWN, KnownOutcome
+from graft.sim.flow.cooperation.calls import Missing
+from graft.sim.flow.cooperation.coordinator import DEADLOCK, MISSING_RUN
+from graft.sim.flow.interfaces import NOTHING_KNOWN
+from graft.sim.flow.invariants import Finding
 from graft.sim.flow.models import Declined
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import MockAttempt, failed, is_call, known_name, task_name
@@ -60,43 +67,10 @@ from graft.worker.kinds.functions import bind_arguments, unpack_result
 from graft.worker.python.exceptions import classify_exception, unwrap_group
 from graft.worker.results import encode_result
 from graft.worker.workspace import Workspace
-from graft_dsl.python.steps import FlowFunction, Task
+from graft_dsl.python.steps import FlowFile, FlowFunction, Task
 
-Duration = float | str | timedelta
 StepName = str | Callable[..., Any]
-"""The name of a step, or a task."""
-
-
-@frozen
-class Signal:
-    """A signal for `play` to send. One that arrives early is buffered, as in production.
-
-    Attributes:
-        name: The signal's name, or a UUID.
-        data: Its payload.
-        at: When it is sent, counted from the start of the run: seconds, a `timedelta` or a string such as "3d".
-    """
-
-    name: str = field(converter=signal_text)
-    data: Any = None
-    at: Duration = field(default=0, kw_only=True)
-
-
-@frozen
-class Approval:
-    """An answer for `play` to give to the next approval with this name.
-
-    Attributes:
-        name: The name of the step.
-        fields: The values for its form.
-        approved: False rejects it.
-        at: When it is answered, counted from the start of the run. If it is requested later, that happens at once.
-    """
-
-    name: str = "approval"
-    fields: Mapping[str, Any] = Factory(dict)
-    approved: bool = field(default=True, kw_only=True)
-    at: Duration = field(default=0, kw_only=True)
+"""The name of a step, a task, or a mocked flow."""
 
 
 class StepCall(NamedTuple):
@@ -116,13 +90,6 @@ class StepCall(NamedTuple):
     target: str
 
 
-def _microseconds(duration: Duration) -> int:
-    try:
-        return max(0, round(to_seconds(duration) * MICRO))
-    except (TypeError, ValueError, OverflowError) as error:
-        raise UsageError(f"invalid time: {error}") from None
-
-
 @frozen(eq=False)
 class Mocks:
     """The mocks of a test. `tables` are for the compiler, and `results` holds the functions and values that are not."""
@@ -131,16 +98,22 @@ class Mocks:
     results: dict[Any, Any] = Factory(dict)
     names: list[str] = Factory(list)  # the keys that may be misspelled
     tasks: dict[Any, Any] = Factory(dict)  # like `results`, by the task's function
+    flows: dict[MockableFlow, FlowFunction] = Factory(dict)  # the async flow that replaces each mocked one
+    stand_ins: dict[Any, Task[..., Any]] = Factory(dict)  # the task that such a flow awaits, unless it is the test's
 
     @classmethod
     def of(cls, mock: Mapping[Any, Any]) -> Mocks:
         mocks = cls()
         for key, entry in mock.items():
-            if not isinstance(key, (str, Task)):
-                raise UsageError(f"cannot mock {key!r}", hint="a key of `mock` is the name of a step, or a task")
+            if not isinstance(key, (str, Task, FlowFunction, FlowFile)):
+                hint = "a key of `mock` is the name of a step, a task or a flow"
+                raise UsageError(f"cannot mock {key!r}", hint=hint)
             if not (callable(entry) or isinstance(entry, Mapping)):
                 hint = 'use a function, or a dict such as {"returns": VALUE}'
                 raise UsageError(f"invalid mock for `{getattr(key, '__name__', key)}`: {entry!r}", hint=hint)
+            if isinstance(key, MockableFlow):
+                mocks._add_flow(key, entry)
+                continue
             name = key if isinstance(key, str) else key.function.__name__
             table = {"returns": entry} if callable(entry) else dict(entry)
             mocks.names.extend([key] if isinstance(key, str) else [])
@@ -152,16 +125,34 @@ class Mocks:
                 mocks.tables[name] = table
         return mocks
 
+    def _add_flow(self, flow: MockableFlow, entry: Any) -> None:
+        task = stand_in_task(flow)
+        name = task.function.__name__
+        if isinstance(entry, FlowFunction):
+            if not entry.is_async or entry.params.keys() != set(flow.params or ()):
+                raise UsageError(f"a flow that replaces `{name}` must be async, and have the same params")
+            self.flows[flow] = entry
+            return
+
+        self.flows[flow] = stand_in_flow(flow, task)
+        self.stand_ins[flow] = task
+        table = {"returns": entry} if callable(entry) else dict(entry)
+        if "returns" in table:
+            returns = table.pop("returns")
+            self.tasks[task.function] = returns if callable(returns) else lambda *args, **kwargs: returns
+        if table:
+            self.tables[name] = table
+
     @property
     def has_functions(self) -> bool:
         return any(map(callable, (*self.results.values(), *self.tasks.values())))
 
 
 class PlayedWorld(CaseWorld):
-    """The simulation behind `play`. It is its own `KnownSteps`, for the scripted answers.
+    """The simulation behind `play`.
 
     Attributes:
-        calls: The attempts so far.
+        calls: The attempts so far, each with the id of its run.
         failure: An error of the test itself, which the flow must not be able to catch.
     """
 
@@ -169,19 +160,22 @@ class PlayedWorld(CaseWorld):
         self,
         scenario: Scenario,
         program: Program,
-        mocks: Mocks,
-        answers: Sequence[Signal | Approval] | None,
+        options: PlayOptions,
+        answers: ScriptedAnswers | None,
         *,
-        real: bool,
         is_in_process: bool,
         scratch: str,
     ) -> None:
-        super().__init__(evolve(scenario, known=NOTHING_KNOWN if answers is None else self), FlowTrial(0))
-        self._program, self._mocks, self._is_real, self._is_in_process = program, mocks, real, is_in_process
-        self._signals = [answer for answer in answers or () if isinstance(answer, Signal)]
-        self._approvals = [answer for answer in answers or () if isinstance(answer, Approval)]
-        self._raised: dict[str, BaseException] = {}  # by path
-        self.calls: list[StepCall] = []
+        super().__init__(evolve(scenario, known=answers or NOTHING_KNOWN), FlowTrial(options.seed))
+        self._program = program
+        self._mocks = options.mocks
+        self._is_real = options.real
+        self._is_in_process = is_in_process
+        self.answers = answers
+        if answers is not None:
+            answers.world = self
+        self._raised: dict[tuple[str, str], BaseException] = {}  # by the run's id and the path
+        self.calls: list[tuple[str, StepCall]] = []
         self.failure: BaseException | None = None
         self.steps.call = self._call
         self._scratch = scratch
@@ -192,35 +186,13 @@ class PlayedWorld(CaseWorld):
 
     def _started(self, run: SimulatedRun, applied: Applied) -> None:
         super()._started(run, applied)
-        for number, signal in enumerate(self._signals):
-            data = escape_input(to_flow_value(signal.data))
-            check_signal(self.scenario.cluster.graph.plan, signal.name, data)
-            answer = AnswerWait(run.no, f"test-{number}", NONE, NONE, signal.name, msgspec.json.encode(data))
-            self.cluster.after(self._delay_us(signal.at), self._send, answer)
+        if self.answers is not None:
+            self.answers.schedule()
 
-    def _send(self, answer: AnswerWait) -> None:
-        self.log(f"the test sends the signal `{answer.signal}`")
-        self.cluster.submit(answer, lambda applied: None)
-
-    def _delay_us(self, at: Duration) -> int:
-        return max(0, self.started_us + _microseconds(at) - self.cluster.now_us)
-
-    def attempt(self, assignment: Assignment, number: int) -> None: ...
-
-    def answer(self, path: str, wait: WaitAction, wall: int) -> KnownOutcome:
-        name = known_name(path, self.scenario.simulation.results)
-        approval = next((approval for approval in self._approvals if approval.name == name), None)
-        if wait.signal or approval is None:
-            return KnownOutcome(None, Outcome("cancelled"))
-        self._approvals.remove(approval)
-        delay_us = self._delay_us(approval.at)
-        if not approval.approved:
-            return KnownOutcome(delay_us, Outcome("failed", source="rejected by the test"))
-        try:
-            form = form_answer(wait, path, to_flow_value(approval.fields), "test", wall + delay_us // 1000)
-        except GraftError as error:
-            raise UsageError(error.message) from None
-        return KnownOutcome(delay_us, Outcome("succeeded", msgspec.json.encode(form), source="approved by the test"))
+    def other_run_started(self, run: SimulatedRun, record: Run) -> None:
+        super().other_run_started(run, record)
+        if self.answers is not None:
+            self.answers.send_due()
 
     def _poll(self) -> None:
         if self.failure is not None or self.cluster.now_us - self.started_us > self.max_flow_us:
@@ -235,7 +207,9 @@ class PlayedWorld(CaseWorld):
     def _call(self, mocked: MockAttempt) -> Outcome | None:
         """Record an attempt, and return its outcome if a function decides that."""
         assignment = replace(self._program.locate(mocked.assignment), workspace=Workspace(os.fsencode(self._scratch)))
-        attempt = InlineAttempt(replace(assignment, lookup=mocked.lookup, secrets={}))
+        attempt = InlineAttempt(
+            replace(assignment, lookup=mocked.lookup, secrets={}), self.steps.streams.emitter(assignment)
+        )
         try:
             if isinstance(action := assignment.node.action, PythonAction) and self._is_in_process:
                 return self._call_task(mocked, attempt, action, assignment)
@@ -248,13 +222,14 @@ class PlayedWorld(CaseWorld):
                 return failed(error.type, getattr(error, "title", ""), path=assignment.path)
             return attempt.failed(classify_exception(error, assignment.base, attempt.cause))
         except Exception as error:
-            self._raised[assignment.path] = unwrap_group(error)
+            self._raised[assignment.run_id, assignment.path] = unwrap_group(error)
             return attempt.failed(classify_exception(error, assignment.base, attempt.cause))
 
     def _record(self, mocked: MockAttempt, arguments: dict[str, Any]) -> None:
         node, seconds = mocked.assignment.node, (self.cluster.now_us - self.started_us) / MICRO
         if not is_validator(node.name):
-            self.calls.append(StepCall(mocked.name, arguments, seconds, getattr(node.action, "target", "")))
+            call = StepCall(mocked.name, arguments, seconds, getattr(node.action, "target", ""))
+            self.calls.append((mocked.assignment.run_id.partition(HOOK_MARK)[0], call))
 
     def _call_builtin(self, mocked: MockAttempt, attempt: InlineAttempt) -> Outcome | None:
         node = mocked.assignment.node
@@ -297,7 +272,7 @@ class PlayedWorld(CaseWorld):
             or (settings is not None and settings.real)
             or (self._is_real and (settings is None or (settings.returns is None and not settings.model)))
         )
-        attempt = InlineAttempt(assignment) if is_real else attempt
+        attempt = InlineAttempt(assignment, attempt.open_stream()) if is_real else attempt
         mocked.heartbeat_value = lambda: attempt.heartbeat_value
         try:  # twice, because the function may mutate its arguments
             (recorded, _), (bound, context) = (run_inline(bind_arguments(attempt, action, function)) for _ in "ab")
@@ -343,24 +318,52 @@ class PlayedWorld(CaseWorld):
 
     # Results
 
-    def exception(self) -> BaseException | None:
-        """Return what the run has failed with, or None."""
-        functions, root = self.steps.functions, self.scenario.cluster.graph.plan.root
-        if self.error is None:
-            return None
-        if functions is not None and is_async(root):
-            key = (self.run, 0, len(root.nodes) - 1)
-            return functions.errors.get(key) or from_record(self.error)
-        raised = (self._raised.get(leaf.node) for leaf in self.error.leaves() if leaf.type.startswith("python."))
-        return next(filter(None, raised), None) or from_record(self.error)
+    def plan_of(self, run: SimulatedRun) -> Plan:
+        (member,) = self.cluster.processes.values()
+        return member.orchestrator.values.plan(run.no).plan
 
-    def calls_of(self, step: StepName) -> list[StepCall]:
+    def exception(self, run: SimulatedRun) -> BaseException | None:
+        """Return what a run has failed with, or None."""
+        if (error := self.run_errors.get(run.start.id)) is None:
+            return None
+        root = self.plan_of(run).root
+        if self.steps.functions is not None and is_async(root):
+            return self.steps.functions.errors.get((run.no, 0, len(root.nodes) - 1)) or from_record(error)
+        paths = (leaf.node for leaf in error.leaves() if leaf.type.startswith("python."))
+        raised = (self._raised.get((run.start.id, path)) for path in paths)
+        return next(filter(None, raised), None) or from_record(error)
+
+    def check_others(self, findings: Sequence[Finding], *, allow_failed_runs: bool) -> None:
+        """Raise GraftError if the other runs make the result misleading."""
+        for mailbox in sorted(self.others.signals.mistakes):
+            name = mailbox.signal.removeprefix(REQUEST_PREFIX)
+            hint = "list the signals that come from outside in `answers`, which may be empty"
+            raise UsageError(f"`play` has answered a wait for `{name}`, which a run sends too", hint=hint)
+        for finding in findings:
+            if finding.rule == MISSING_RUN:
+                raise UsageError(finding.text, hint=self._supply_hint(finding.subject))
+            if finding.rule == DEADLOCK:
+                raise GraftError(finding.text, hint=finding.hint)
+        for run in () if allow_failed_runs else self.others.unawaited_failures():
+            hint = "if the test expects that, pass allow_failed_runs=True"
+            raise GraftError(self.others.unawaited_failure(run).text, hint=hint) from self.exception(run)
+
+    def _supply_hint(self, name: str) -> str:
+        if Missing(name, is_flow=True) in self.others.calls.missing:
+            return f"pass deployed=[FLOW] with a flow named `{name}`, or deployed=[] if there is to be none"
+        key = "alias" if name.startswith(ALIAS_PREFIX) else "id"
+        run = f'OtherRun(FLOW, {key}="{name.removeprefix(ALIAS_PREFIX)}")'
+        return f"pass others=[{run}], or others=[] if there is to be none"
+
+    def calls_of(self, step: StepName, calls: Sequence[StepCall]) -> list[StepCall]:
+        """Select the attempts of a step among `calls`."""
         if isinstance(step, str):
             self.check_name(step)
-            return [call for call in self.calls if call.step == step]
+            return [call for call in calls if call.step == step]
+        step = self._mocks.stand_ins.get(step, step)
         if not isinstance(step, Task):
-            raise UsageError(f"{step!r} is neither a task nor the name of a step")
-        return [call for call in self.calls if call.target == self._program.target_of(step)]
+            raise UsageError(f"{step!r} is not a task, the name of a step, or a flow that a function mocks")
+        return [call for call in calls if call.target == self._program.target_of(step)]
 
     def check_mock(self, name: str) -> None:
         """Raise UsageError if a mock cannot have applied."""
@@ -370,7 +373,8 @@ class PlayedWorld(CaseWorld):
         if name in waits and callable(self._mocks.results.get(name)):
             raise UsageError(f"a function cannot mock the wait `{name}`", hint="pass `answers`")
         if any(node.action.is_scope for node in nodes) or name in self._program.sub_flows:
-            raise UsageError(f"cannot mock `{name}`, which is a flow or a group", hint="mock the steps inside it")
+            hint = "use the flow itself as the key, or mock the steps inside it"
+            raise UsageError(f"cannot mock `{name}`, which is a flow or a group", hint=hint)
 
     def check_name(self, step: str, *, of_function: bool = False) -> str:
         """Return `step`, or raise UsageError if the flow has no such step or, with `of_function`, task."""
@@ -378,7 +382,9 @@ class PlayedWorld(CaseWorld):
         names = {*self.scenario.planned, *hooks, *self.checker.measures.started_steps}
         if of_function:
             targets = [getattr(planned.node.action, "target", "") for planned in self.scenario.planned.values()]
-            names.update(re.split("[:.]", target)[-1] for target in (*targets, *(call.target for call in self.calls)))
+            names.update(
+                re.split("[:.]", target)[-1] for target in (*targets, *(call.target for _, call in self.calls))
+            )
         if step in names or (self.scenario.program and task_name(step) in names | self._program.mentioned_names()):
             return step
         suggestions = closest(step, sorted(names))
@@ -423,52 +429,99 @@ def _complete(result: Any, on_asyncio: Callable[[], bool]) -> Any:
         return pool.submit(copy_context().run, run).result()
 
 
-def play_flow(
-    flow: NamedFlow,
-    params: Mapping[str, Any],
-    mocks: Mocks,
-    answers: Sequence[Signal | Approval] | None,
-    caller: CallingLine,
-    *,
-    real: bool,
-    until: Duration | None,
-) -> tuple[PlayedWorld, CaseResult]:
+@frozen(eq=False, kw_only=True)
+class PlayOptions:
+    """The keyword arguments of `graft.testing.play`."""
+
+    params: Mapping[str, Any]
+    mocks: Mocks
+    real: bool
+    answers: Sequence[Answer] | None
+    until: Duration | None
+    others: Sequence[OtherRun] | None
+    deployed: Sequence[NamedFlow] | None
+    seed: int
+    allow_failed_runs: bool
+
+
+def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tuple[PlayedWorld, CaseResult]:
     """Run a flow for a test. See `graft.testing.play`."""
-    for answer in answers or ():
-        if not isinstance(answer, (Signal, Approval)):
-            raise UsageError(f"invalid answer: {answer!r}", hint='pass a list such as [Signal("paid"), Approval()]')
+    if type(options.seed) is not int or options.seed < 0:
+        raise UsageError(f"invalid seed: {options.seed!r}", hint="pass an integer from 0 up")
+    answers = None if options.answers is None else ScriptedAnswers(options.answers)
     program = Program()
-    has_real = any(isinstance(table, dict) and table.get("real") for table in mocks.tables.values())
-    is_in_process = real or has_real or mocks.has_functions or bool(mocks.tasks) or getattr(flow, "is_async", False)
-    compiled = compile_mocked(flow, params, mocks.tables, caller, program.target_of if is_in_process else None)
-    is_in_process |= any(map(is_async, compiled.plan.blocks))
-    program.base = Path(compiled.simulation.base).resolve()
-    if is_in_process:
-        scenario = prepare_case(compiled.plan, compiled.simulation, program)
-    else:
-        scenario = prepare_case(without_validators(compiled.plan), validated(compiled))
+    scenario, is_in_process = _prepare(flow, options, caller, program)
     with TemporaryDirectory(prefix="graft-play-") as scratch:
-        world = PlayedWorld(scenario, program, mocks, answers, real=real, is_in_process=is_in_process, scratch=scratch)
-        if until is not None:
-            world.max_flow_us = _microseconds(until)
+        world = PlayedWorld(scenario, program, options, answers, is_in_process=is_in_process, scratch=scratch)
+        if options.until is not None:
+            world.max_flow_us = microseconds(options.until)
+            world.max_late_timers = math.inf
         result = finish_case(world, Expectation())
     if world.failure is not None:
         raise world.failure
     for finding in (finding for finding in result.run.findings if finding.rule == "internal"):
         raise GraftError(finding.text)
-    for name in mocks.names:
+    world.check_others(result.run.findings, allow_failed_runs=options.allow_failed_runs)
+    for name in options.mocks.names:
         world.check_mock(name)
-    for answer in (answer for answer in answers or () if isinstance(answer, Approval)):
-        world.check_name(answer.name)
+    if answers is not None:
+        answers.finish()
+        for answer in (answer for answer in answers.all if isinstance(answer, Approval)):
+            world.check_name(answer.name)
     return world, result
 
 
-def restore_result(flow: NamedFlow, world: PlayedWorld, outputs: Mapping[str, Any]) -> Any:
-    """Return what the flow's function has returned. For a DAG flow that is named by its file, that is its outputs."""
+def _prepare(flow: NamedFlow, options: PlayOptions, caller: CallingLine, program: Program) -> tuple[Scenario, bool]:
+    """Return the scenario, and whether the flow's functions are loaded into this process."""
+    mocks = options.mocks
+    has_real = any(isinstance(table, dict) and table.get("real") for table in mocks.tables.values())
+    is_in_process = options.real or has_real or mocks.has_functions or getattr(flow, "is_async", False)
+    is_in_process |= bool(mocks.tasks or mocks.flows)
+    compiled = compile_mocked(flow, options.params, mocks.tables, caller, program.target_of if is_in_process else None)
+    is_in_process |= any(map(is_async, compiled.plan.blocks))
+    program.base = Path(compiled.simulation.base).resolve()
+    if not is_in_process:
+        return prepare_case(without_validators(compiled.plan), validated(compiled)), False
+    if mocks.flows:
+        program.replace_flows = FlowReplacer(program, mocks.flows).replace
+    plan = program.replace_flows(compiled.plan, keeps_root=True)
+    return prepare_case(plan, _with_supplied(compiled.simulation, options, program), program), True
+
+
+def _with_supplied(simulation: Simulation, options: PlayOptions, program: Program) -> Simulation:
+    """Add the other runs and the deployed flows of a test, which replace those in the flow's `[sim]`."""
+    flows: dict[str, OtherFlow] = {}
+
+    def reference(flow: NamedFlow) -> str:
+        if isinstance(flow, FlowFunction):
+            compiled = compile_in_process(flow, base_of(flow), program.target_of)
+            key = program.target_of(flow)
+        else:
+            key = str(flow)
+            compiled = compile_flow(key, allow_outside=True)
+        flows[key] = OtherFlow(compiled.plan, compiled.simulation)
+        return key
+
+    if options.others is not None:
+        others = []
+        for run in options.others:
+            if not isinstance(run, OtherRun):
+                raise UsageError(f"invalid other run: {run!r}", hint='pass a list such as [OtherRun(stock, id="pens")]')
+        others = [
+            OtherRunSpec(reference(run.flow), run.id, run.alias, to_flow_value(run.params)) for run in options.others
+        ]
+        simulation = evolve(simulation, others=tuple(others))
+    if options.deployed is not None:
+        simulation = evolve(simulation, deployed=tuple(map(reference, options.deployed)))
+    return with_other_flows(evolve(simulation, flows=flows))
+
+
+def restore_result(flow: NamedFlow | None, plan: Plan, outputs: Mapping[str, Any]) -> Any:
+    """Return what the flow's function has returned. For a DAG flow that is not given as one, that is its outputs."""
     try:
         if isinstance(flow, FlowFunction):
             return restore_flow_result(flow, outputs, Decoder(pickle=True))
         decoded = Decoder(pickle=True).decode(outputs)
     except CodecError as error:
         raise UsageError(f"the result cannot be restored: {error.message}") from None
-    return decoded["result"] if is_async(world.scenario.cluster.graph.plan.root) else decoded
+    return decoded.get("result", decoded) if is_async(plan.root) else decoded

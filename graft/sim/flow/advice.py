@@ -63,10 +63,10 @@ class Symptom(NamedTuple):
 
     It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code, or only because
     of a `second_run`. Its retry changed the run's `outputs`. Or it took effect in a run in which `approval` was
-    `approved` or had `expired`.
+    `approved` or had `expired`. For `unawaited`, `step` is the flow of a started run whose failure no run received.
     """
 
-    kind: Literal["transient", "timeout", "request", "second_run", "outputs", "approved", "expired"]
+    kind: Literal["transient", "timeout", "request", "second_run", "outputs", "approved", "expired", "unawaited"]
     step: str
     approval: str = ""
 

@@ -281,6 +281,10 @@ def _shrink(simulator: FlowSimulator, trial: FlowTrial, symptom: Symptom) -> Flo
 
 
 _OBSERVED: Final = {
+    "unawaited": (
+        "after a fault, a run of `{}` fails, and no run awaits it",
+        "await its result, or alert an operator with an `[on.failure]` hook in that flow",
+    ),
     "second_run": (
         "`{}` fails because of another run",
         "accept work that is already done, and give overlapping runs their own files or a `concurrency` key",
@@ -290,14 +294,15 @@ _OBSERVED: Final = {
         "if callers rely on them, return the same result when the work is already done",
     ),
 }
-"""The message and the fix for symptoms of real tasks that may be intended."""
+"""The message and the fix for symptoms that may be intended."""
 
 
 def _observed(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand, kind: str) -> Iterator[Advice]:
     message, fix = _OBSERVED[kind]
     for symptom, runs in _symptoms(sweep, kind):
         command = rerun(_shrink(simulator, sweep.first_with[symptom], symptom))
-        yield Advice(kind, symptom.step, message.format(symptom.step), fix, runs, command=command)
+        step = "" if kind == "unawaited" else symptom.step
+        yield Advice(kind, step, message.format(symptom.step), fix, runs, command=command)
 
 
 def _missing_retries(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:

@@ -14,6 +14,7 @@ from graft.plan import ErrorRecord, Plan
 from graft.plan.error_types import matches
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.sim_settings import Expectation, Simulation
+from graft.sim.flow.cooperation.coordinator import DEADLOCK, MISSING_RUN, UNAWAITED_FAILURE
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.invariants import StepMeasures
 from graft.sim.flow.scenarios import prepare_scenario
@@ -24,9 +25,10 @@ from graft.statuses import FINAL
 if TYPE_CHECKING:
     from graft.sim.in_process.program import Program
 
-INTERNAL_RULES: Final = frozenset({"no_end", "internal"})
+INTERNAL_RULES: Final = frozenset({"no_end", "internal", DEADLOCK, MISSING_RUN, UNAWAITED_FAILURE})
 """The built-in invariants that also apply to test cases."""
 MAX_SHOWN: Final = 200
+MAX_LATE_TIMERS: Final = 100  # A case runs once, so it can follow other runs for longer than a sweep.
 
 
 @frozen
@@ -52,7 +54,13 @@ class CaseResult:
 
 def run_case(plan: Plan, simulation: Simulation, expected: Expectation) -> CaseResult:
     """Run a test case. Raises `UsageError` if a required param is missing."""
-    return finish_case(CaseWorld(prepare_case(plan, simulation), FlowTrial(0)), expected)
+    scenario = prepare_case(plan, simulation)
+    while True:
+        world = CaseWorld(scenario, FlowTrial(0))
+        result = finish_case(world, expected)
+        if not world.others.signals.mistakes:
+            return result
+        scenario = evolve(scenario, mailboxes=scenario.mailboxes | world.others.signals.mistakes)
 
 
 def prepare_case(plan: Plan, simulation: Simulation, program: Program | None = None) -> Scenario:
@@ -82,19 +90,26 @@ class CaseWorld(FlowWorld):
     def __init__(self, scene: Scenario, trial: FlowTrial) -> None:
         super().__init__(scene, trial)
         self.ended: dict[str, StepEnd] = {}
-        self.errors: list[str] = []
-        self.error: ErrorRecord | None = None
+        self.run_errors: dict[str, ErrorRecord | None] = {}  # by the run's id
+        self.max_late_timers = MAX_LATE_TIMERS
         self.steps.has_exact_latency = scene.program is not None
         self.cluster.compares_states = len(scene.cluster.members) > 1
 
+    @property
+    def errors(self) -> list[str]:
+        return self.error_types(self.latest.start.id)
+
+    def error_types(self, run_id: str) -> list[str]:
+        error = self.run_errors.get(run_id)
+        return [] if error is None else [leaf.type for leaf in error.leaves()]
+
     def _on_report(self, process: FlowMember, report: Happened) -> None:
+        super()._on_report(process, report)
         for scope, ordinal, status, reason, _ in report.events:
             if status in FINAL and (scope, ordinal) != (0, NONE):
-                self.ended[process.orchestrator.paths.path(report.run, scope, ordinal)] = StepEnd(status, reason)
-            elif status in FINAL and not process.orchestrator.values.run(report.run).caller:
-                error = self.error = process.orchestrator.values.run(report.run).error
-                self.errors = [] if error is None else [leaf.type for leaf in error.leaves()]
-        super()._on_report(process, report)
+                self.ended[self.cluster.step_path(process, (report.run, scope, ordinal))] = StepEnd(status, reason)
+            elif status in FINAL:
+                self.run_errors[report.run_id] = process.orchestrator.values.run(report.run).error
 
 
 def _differences(world: CaseWorld, expected: Expectation) -> Iterator[str]:

@@ -27,6 +27,7 @@ from graft.interfaces import Clock
 from graft.plan import Plan, encode, plan_hash
 from graft.sim.flow.interfaces import AttemptWorker, FlowMember, TrafficListener
 from graft.sim.flow.process import FlowProcess
+from graft.sim.flow.runs import RunLabels
 from graft.sim.heap import MICRO, Heap
 from graft.sim.network import Network
 from graft.sim.rng import SplitMix, stream
@@ -197,6 +198,9 @@ class FlowCluster:
         self._wakeup_us = 0  # heap time
         self.listener: TrafficListener | None = None
         self.before_operation: Callable[[str, str], None] = lambda member, operation: None
+        self.on_new_process: Callable[[FlowMember], None] = lambda process: None
+        self.on_applied: Callable[[Command], None] = lambda command: None
+        self.labels = RunLabels()
         self._serial = 0
 
     # Members
@@ -205,6 +209,7 @@ class FlowCluster:
         self._starts[id] += 1
         rng = stream(self.seed, "member", id, self._starts[id])
         process = self.processes[id] = self.tier.create_member(self, id, store, rng)
+        self.on_new_process(process)
         return process
 
     def power_off(self, process: FlowMember) -> None:
@@ -246,6 +251,10 @@ class FlowCluster:
             self._reported[report.run], self._reported_at = report.index, self.events
             self._on_report(process, report)
 
+    def step_path(self, member: FlowMember, key: StepKey) -> str:
+        """Return the path of a step in the trace."""
+        return self.labels.path(member.orchestrator.values.run(key[0]).id, member.orchestrator.paths.path(*key))
+
     def attempt_started(self, key: StepKey, token: int) -> None:
         """Record the fencing token of a new attempt."""
         self._tokens[key] = max(token, self._tokens.get(key, 0))
@@ -255,6 +264,7 @@ class FlowCluster:
         if index <= self.applied_index:
             return
         self.applied_index = index
+        self.on_applied(command)
         for result in accepted_results(command, applied):
             newest = self._tokens.get((result.run, result.scope, result.ordinal), 0)
             assert result.token >= newest, f"accepted the result of attempt {result.token} after {newest} started"
@@ -295,6 +305,11 @@ class FlowCluster:
             _, _, call, args = heappop(self._due)
             call(*args)
         self._arm()
+
+    @property
+    def has_callbacks(self) -> bool:
+        """True if something that is not a timer of the engine, such as an answer, is scheduled."""
+        return bool(self._due)
 
     def next_due_us(self) -> int | None:
         """Return the time until the next flow event that the leader knows of, or None if there is none."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import copy
 from typing import Any, Final
 
 from attrs import evolve, frozen
@@ -17,7 +18,7 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.records import NONE
 from graft.errors import AbsentValue, ExpressionError, UsageError
 from graft.expressions import ProgramCache
-from graft.expressions.trees import node_text
+from graft.expressions.trees import free_vars, node_text
 from graft.expressions.typed_operands import is_true
 from graft.ids import HOOK_MARK
 from graft.plan import Node, Plan
@@ -25,6 +26,7 @@ from graft.plan.actions import HttpAction
 from graft.plan.quantities import render_duration
 from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
+    INTERACTION_VARIABLES,
     MAX_STEPS,
     CallResults,
     FlowInvariant,
@@ -58,6 +60,9 @@ RULES: Final[dict[str, str]] = {
     "no_end": "a run does not finish after all faults have healed",
     "replay": "an async flow does not make the same calls, or reach the same result, when it is replayed",
     "flow": "an async flow does something that fails it regardless of `except`, such as never awaiting a step",
+    "deadlock": "runs wait for each other's results, replies or concurrency keys, and no timer ends that",
+    "unawaited_failure": "a started run fails even without faults, and no run awaits it",
+    "missing_run": "a flow addresses a run or a deployed flow that the simulation was not given",
     "calm": "a run does not succeed even without faults",
     "internal": "an internal error in Graft: please report it",
 }
@@ -82,9 +87,9 @@ class StepMeasures:
     def __init__(self, simulation: Simulation, ledger: EffectLedger) -> None:
         self._names, self._ledger = simulation.results, ledger
         self._statuses: dict[tuple[str, str], dict[str, str]] = {}  # by run id and step name, then by path
-        self._prompted: list[str] = []
+        self._prompted: list[tuple[str, str]] = []  # run id and step name
         self._waiting = set[tuple[str, str]]()  # run id and path
-        self._answers: list[tuple[int, str]] = []  # the length of the ledger at the time, and the step name
+        self._answers: list[tuple[int, str, str]] = []  # the length of the ledger at the time, run id and step name
 
     def record_report(self, report: Happened, paths: Paths) -> None:
         """Record the step events of one log entry. Those of a hook belong to the run that called it."""
@@ -98,12 +103,24 @@ class StepMeasures:
         name = known_name(path, self._names)
         self._statuses.setdefault((run, name), {})[path] = status
         if status == "waiting" and reason.startswith(ANSWERS):
-            self._prompted.append(name)
+            self._prompted.append((run, name))
             self._waiting.add((run, path))
         elif (run, path) in self._waiting:
             self._waiting.remove((run, path))
             if status == "succeeded":  # a wait that expires with a value becomes `ready` first
-                self._answers.append((len(self._ledger.all), name))
+                self._answers.append((len(self._ledger.all), run, name))
+
+    def of_run(self, run_id: str, prefix: str) -> StepMeasures:
+        """Return the counts and the order of one run, whose paths have `prefix`."""
+        own = copy(self)
+        own._ledger = self._ledger.of_run(prefix)
+        own._prompted = [(run, name) for run, name in self._prompted if run == run_id]
+        own._answers = [
+            (sum(effect.path.startswith(prefix) for effect in self._ledger.all[:position]), run, name)
+            for position, run, name in self._answers
+            if run == run_id
+        ]
+        return own
 
     @property
     def started_tasks(self) -> Iterable[str]:
@@ -124,13 +141,13 @@ class StepMeasures:
         }
 
     def count(self, step: str) -> int:
-        return self._ledger.count(step) + sum(name == step for _, name in self._answers)
+        return self._ledger.count(step) + sum(name == step for _, _, name in self._answers)
 
     def effects(self, step: str) -> int:
         return self._timeline().count(step)
 
     def attempts(self, step: str) -> int:
-        return self._ledger.attempts(step) + self._prompted.count(step)
+        return self._ledger.attempts(step) + sum(name == step for _, name in self._prompted)
 
     def is_in_order(self, first: str, second: str) -> bool:
         """Return whether `first` took effect before every effect of `second`."""
@@ -157,7 +174,7 @@ class StepMeasures:
     def _timeline(self) -> list[str]:
         """Return the step name of every effect and answer, in order."""
         names = [effect.name for effect in self._ledger.all]
-        for position, name in reversed(self._answers):
+        for position, _, name in reversed(self._answers):
             names.insert(position, name)
         return names
 
@@ -275,7 +292,7 @@ class InvariantChecker:
             for invariant in simulation.invariants
             for function, steps in measure_calls(invariant.tree)
             for step in steps
-        )
+        ) or any(not free_vars(rule.tree).isdisjoint(INTERACTION_VARIABLES) for rule in simulation.invariants)
         self.measures = StepMeasures(simulation, effects)
         self.exercised: set[str] = set()
         self.findings: dict[tuple[str, str], Finding] = {}
@@ -388,28 +405,35 @@ class InvariantChecker:
             hint = "reduce the attempts, extend the deadline, or limit the retries with `total_timeout`"
             self.add(Finding("cut_short", name, text, hint))
 
-    def check_final(self, runs: Sequence[SimulatedRun], *, is_fault_free: bool) -> None:
+    def check_final(self, runs: Sequence[SimulatedRun], *, is_fault_free: bool, is_reordered: bool = False) -> None:
         """Run the final checks after all runs and attempts have finished."""
         self._note_witnesses("at_end")
         self.check_invariants()
         for run in runs:
             is_replaced = run.status == "cancelled" and len(runs) > 1  # by `cancel_running`
             if is_fault_free and run.status != "succeeded" and not is_replaced:
-                text = f"the run does not succeed even without faults: {run.error or run.status}"
-                self.add(Finding("calm", "", text, "set step latencies and results in [sim.mock]"))
+                self._report_failure(run, is_reordered=is_reordered)
             if run.status != "succeeded":
-                self._check_compensation(run.start.id)
+                self.check_compensation(run.start.id)
         for invariant in self._simulation.invariants:
             is_violated = not self._holds(invariant) if invariant.kind == "at_end" else invariant.text not in self.seen
             if is_violated and invariant.kind in ("at_end", "eventually"):
                 self._report_violation(invariant)
+
+    def _report_failure(self, run: SimulatedRun, *, is_reordered: bool) -> None:
+        condition = "even without faults"
+        hint = "set step latencies and results in [sim.mock]"
+        if is_reordered:
+            condition = "when its messages arrive in another order"
+            hint = "only the calls that one branch awaits in turn are ordered: wait for a reply, or accept any order"
+        self.add(Finding("calm", "", f"the run does not succeed {condition}: {run.error or run.status}", hint))
 
     def commit(self, run: str, prefix: str) -> None:
         """Accept that the effects so far below a path remain, because their flow has restarted."""
         effects = self._effects.all
         self._committed.update(effect.key for effect in effects if effect.run == run and effect.path.startswith(prefix))
 
-    def _check_compensation(self, run: str) -> None:
+    def check_compensation(self, run: str) -> None:
         """Report the effects that remain after a run was compensated."""
         if not any(effect.undoes and effect.run == run for effect in self._effects.all):
             return

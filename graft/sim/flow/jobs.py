@@ -16,7 +16,6 @@ from graft.engine.retries import SHORTAGE
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.sim.flow.interfaces import FlowMember
-from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import MockWorker
 from graft.worker.assignment import Assignment, Outcome
 
@@ -66,7 +65,8 @@ class MockExecutors:
         if assignment.token < job.assignment.token:
             return
         if job.token is not None:
-            self._log(f"reattaches to the job of `{display_path(assignment.run_id, assignment.path)}`", process.id)
+            path = self._steps.cluster.labels.path(assignment.run_id, assignment.path)
+            self._log(f"reattaches to the job of `{path}`", process.id)
         job.process, job.assignment = process, assignment
         job.is_cancelled |= bool(process.orchestrator.engine.state.steps[assignment.key].ending)
         self._assigned[assignment.key, assignment.token] = job

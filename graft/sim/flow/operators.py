@@ -26,7 +26,6 @@ from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
 from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
-from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value
 from graft.sim.rng import stream
 
@@ -48,6 +47,7 @@ class Operators:
         self._log = log
         self._simulation, self._seed, self._steps, self._known = simulation, seed, steps, known
         self.cluster: FlowCluster
+        self.confirm: Callable[[StepKey], bool] = lambda key: True  # whether to send an answer that is due
         self.unblocked: list[str] = []
         self.gaps: set[Gap] = set()
         self._interventions = 0
@@ -63,11 +63,12 @@ class Operators:
         if (mocked_us := mocked_latency_us(mock, path, rng)) is not None:
             delay = mock.latency_ms * 1000 if self._steps.has_exact_latency and mock.latency_ms else mocked_us
         orchestrator = process.orchestrator
+        label = path
         path, step = orchestrator.paths.path(*key), orchestrator.engine.state.steps[key]
         node = orchestrator.engine.state.node_of(step)
         action = node.action
         assert isinstance(action, WaitAction), f"{path} is not a wait step"
-        if (known := self._known.answer(path, action, orchestrator.values.clock)) is not None:
+        if (known := self._known.answer(label, action, orchestrator.values.clock)) is not None:
             if known.took_us is not None:
                 target = (NONE, NONE) if action.signal else key[1:]
                 outcome = known.outcome
@@ -91,10 +92,10 @@ class Operators:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
             answer = AnswerWait(key[0], path, key[1], key[2], value=value, note="approved by ann")
         verb = f"sends the signal `{action.signal}` to" if action.signal else "rejects" if failure else "approves"
-        self.cluster.after(delay, self._answer, self._history, f"{verb} `{_display_path(process, step)}`", answer)
+        self.cluster.after(delay, self._answer, self._history, f"{verb} `{label}`", key, answer)
 
-    def _answer(self, history: int, action: str, answer: AnswerWait) -> None:
-        if history == self._history:
+    def _answer(self, history: int, action: str, key: StepKey, answer: AnswerWait) -> None:
+        if history == self._history and self.confirm(key):
             self._perform(action, answer)
 
     def discard_answers(self) -> None:
@@ -148,7 +149,7 @@ class Operators:
         state = leader.orchestrator.engine.state
         for step in state.steps_of_run(run):
             if (step.status == "uncertain" or state.is_parked(step)) and not state.is_open(step):
-                yield leader, step, _display_path(leader, step)
+                yield leader, step, self.cluster.step_path(leader, (step.run, step.scope, step.ordinal))
 
     def _intervention(self, leader: FlowMember, step: Step) -> Command:
         key = (step.run, step.scope, step.ordinal)
@@ -169,11 +170,6 @@ class Operators:
 
     def _submit(self, command: Command) -> None:
         self.cluster.submit(command, lambda applied: None)
-
-
-def _display_path(member: FlowMember, step: Step) -> str:
-    path = member.orchestrator.paths.path(step.run, step.scope, step.ordinal)
-    return display_path(member.orchestrator.values.run(step.run).id, path)
 
 
 def _has_invalid_inputs(step: Step) -> bool:

@@ -12,16 +12,15 @@ from attrs import evolve
 
 from graft.api.validation import parse_params
 from graft.engine.commands import StartRun
-from graft.engine.driver.state.evaluation import redact_key
 from graft.engine.graph import PlanGraph
 from graft.errors import InvalidParams, UsageError
-from graft.expressions import evaluate
 from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
 from graft.plan.sim_settings import STATE_VARIABLES, FlowInvariant, RunSpec, Simulation
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
+from graft.sim.flow.cooperation.supplied import run_key, setup_commands, without_secrets
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import PlannedStep, planned_steps
@@ -95,7 +94,7 @@ def prepare_scenario(
 
     Raises `UsageError` if that fails, or a required param is missing.
     """
-    plan, models = _without_secrets(plan), load_models(simulation)
+    plan, models = without_secrets(plan), load_models(simulation)
     founded, usage = (
         bootstrap_cluster(plan, setup or ClusterSetup(tuple("abcdefg"[: simulation.members]))),
         _typed_usage(plan, simulation),
@@ -116,6 +115,8 @@ def prepare_scenario(
     gaps = [
         Gap("invariant", rule.text, f"the invariant needs real tasks: {rule.text}", "use --real") for rule in unchecked
     ]
+    if program is not None:
+        scenario = evolve(scenario, setup=tuple(setup_commands(simulation, program.supplied_plan)))
     return evolve(scenario, gated=gated_steps(planned), slow_us=slow_us, unchecked=tuple(gaps))
 
 
@@ -147,7 +148,8 @@ def _load_program(
 
 def _add_shapes(shapes: dict[object, StepShape], template: Plan, inferred: Simulation, example: Any) -> None:
     usage = _typed_usage(template, inferred)
-    usage[template.root.nodes[0].name].prefer(example)
+    if example is not None:
+        usage[template.root.nodes[0].name].prefer(example)
     for name, step in planned_steps(template).items():
         type_ = inferred.results.get(name, "any")
         shapes[shape_key(step.node)] = StepShape(type_, usage.get(name), name in inferred.declared)
@@ -163,16 +165,8 @@ def run_starts(graph: PlanGraph, simulation: Simulation, usage: ValueUsage) -> t
 
 def _start(graph: PlanGraph, id: str, run: RunSpec, usage: ValueUsage) -> RunStart:
     params = _params(graph.plan, run.params, usage)
-    command = StartRun(id, graph.hash, msgspec.json.encode(params), "/", key=_key(graph.plan, id, params))
+    command = StartRun(id, graph.hash, msgspec.json.encode(params), "/", key=run_key(graph.plan, id, params))
     return RunStart(command, params, run.after_ms * 1000)
-
-
-def _without_secrets(plan: Plan) -> Plan:
-    """Mark all params as non-secret: nothing is persisted, so they need no encryption."""
-    blocks = [
-        evolve(block, params=tuple(evolve(param, secret=False) for param in block.params)) for block in plan.blocks
-    ]
-    return evolve(plan, blocks=tuple(blocks))
 
 
 def _params(plan: Plan, provided: Mapping[str, Any], usage: ValueUsage) -> dict[str, Any]:
@@ -184,14 +178,6 @@ def _params(plan: Plan, provided: Mapping[str, Any], usage: ValueUsage) -> dict[
     except InvalidParams as error:
         names = ", ".join(f"{param.name} = …" for param in missing) or "NAME = …"
         raise UsageError(error.message, hint=f"set the params for simulation: [sim] params = {{ {names} }}") from None
-
-
-def _key(plan: Plan, id: str, params: dict[str, Any]) -> str:
-    bound = plan.root.concurrency
-    if bound is None or bound.key is None:
-        return ""
-    run = {"id": id, "name": plan.name, "started_at": "2027-01-15T08:00:00.000+00:00"}
-    return redact_key(evaluate(bound.key, {"params": params, "run": run}.__getitem__), frozenset())
 
 
 def run_baseline(scenario: Scenario) -> FlowResult:

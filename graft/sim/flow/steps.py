@@ -35,10 +35,10 @@ from graft.plan.tags import for_validation
 from graft.plan.types import Type, problems
 from graft.plan.validators import is_validator
 from graft.sim.flow.cluster import FlowCluster
+from graft.sim.flow.cooperation.interaction import Streams
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
 from graft.sim.flow.mock_values import ValueUsage, example_value
 from graft.sim.flow.models import Declined, ServiceModels, StepEffect
-from graft.sim.flow.runs import display_path
 from graft.sim.flow.variants import VariedResults
 from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
@@ -250,6 +250,14 @@ class EffectLedger:
     def attempts(self, name: str) -> int:
         return sum(count for path, count in self.attempt_counts.items() if self.names[path] == name)
 
+    def of_run(self, prefix: str) -> EffectLedger:
+        """Return the effects and attempts of one run, whose paths have `prefix`."""
+        ledger = EffectLedger()
+        ledger.all = [effect for effect in self.all if effect.path.startswith(prefix)]
+        ledger.attempt_counts.update({path: n for path, n in self.attempt_counts.items() if path.startswith(prefix)})
+        ledger.names = self.names
+        return ledger
+
     def current(self) -> list[SideEffect]:
         """Return all effects but those undone before a forced failover, which the new primary may rightly repeat."""
         if not self.failover_at:
@@ -332,6 +340,7 @@ class MockWorker:
         self.called = set[str]()  # the steps that ran real code
         self.unrunnable: Container[str] = ()  # the steps that are mocked because their real code cannot run
         self.varied = VariedResults()
+        self.streams = Streams()
         self.slow_us: Mapping[str, int] = {}  # see `scenarios.slow_latencies_us`
         self._slowed = set[tuple[str, str]]()  # each run has one slow attempt per step name
         self.functions: FlowFunctions | None = None  # if the flow is or contains an async flow
@@ -342,7 +351,7 @@ class MockWorker:
         self.observer: StepObserver
 
     def start(self, process: AttemptHost, assignment: Assignment) -> None:
-        path, node = display_path(assignment.run_id, assignment.path), assignment.node
+        path, node = self.cluster.labels.path(assignment.run_id, assignment.path), assignment.node
         name, effects = known_name(path, self._simulation.results), self.effects
         self.cluster.attempt_started(assignment.key, assignment.token)
         if self.functions is not None and needs_coroutine(node):
@@ -351,6 +360,7 @@ class MockWorker:
                 return
         if self.functions is not None and node.name == "check" and not assignment.is_check:
             name = name if name in self._usage else node.name  # a task of that name in a sub-flow
+        self.streams.attempt_started(assignment)
         effects.attempt_counts[path] += 1
         effects.names[path], effects.nodes[name] = name, node
         attempt = MockAttempt(process, assignment, path, name, effects.attempt_counts[path], _lookup(assignment))

@@ -39,6 +39,7 @@ from graft.platform.system import tune_memory
 from graft.sim.faults import Fault
 from graft.sim.flow.advice import Advice, Symptom
 from graft.sim.flow.cluster import ClusterSetup, HeapTier, Tier
+from graft.sim.flow.cooperation.coordinator import MISSING_RUN
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding, planned_steps
@@ -132,6 +133,7 @@ class FlowSimulator:
         probe = run_baseline(evolve(scene, cluster=cluster))
         is_endless = probe.status == "running" and not probe.findings
         scene = evolve(scene, max_rounds=EXTRA_ROUNDS + (0 if is_endless else 2 * probe.rounds))
+        scene = evolve(scene, mailboxes=probe.mailboxes, should_end=not is_endless)
         baseline = run_baseline(scene)
         scene = evolve(scene, racers=baseline.course.steps)
         freezes |= any(node.effect == "once" for node in baseline.coverage.calls.values())
@@ -233,6 +235,8 @@ class FlowSimulator:
     def check_results(self) -> None:
         """Raise `UsageError` if the baseline fails only because of its mocked results."""
         baseline, results = self.baseline, self.scenario.simulation.results
+        if any(finding.rule == MISSING_RUN for finding in baseline.findings):
+            return  # That finding has the better hint.
         if baseline.status != "failed" or baseline.error.partition(":")[0] in SLOW_ERRORS:
             return
         unknown = [
@@ -247,6 +251,9 @@ class FlowSimulator:
             advice += f"{mock_table('STEP')} real = false"
         if " in `params." in baseline.error:
             advice = "set the params: [sim] params = { NAME = … }"
+        for gap in sorted(baseline.coverage.gaps, key=lambda gap: gap.text):
+            if gap.kind in ("run", "signal"):
+                advice += f"\n  {gap.text}: {gap.hint}"
         raise UsageError(
             f"the run fails even without faults: {baseline.error}",
             hint=f"{advice}\n  `graft sim FLOW --seed 0 --only none` shows the trace",

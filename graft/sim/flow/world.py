@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 from attrs import Factory, evolve, field, frozen
 
 from graft.engine import Applied, Happened, invariants
+from graft.engine.commands import Command
 from graft.engine.driver.state.reasons import display_title
 from graft.engine.records import NONE, UNDO, Run
 from graft.engine.scheduler.admission import EXISTS
@@ -22,12 +22,13 @@ from graft.errors import AbsentValue, UsageError
 from graft.expressions import ProgramCache
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
-from graft.plan.actions import FailAction
+from graft.plan.actions import FailAction, PeerAction
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
     DUPLICATE_RUN,
     FORCED_FAILOVER,
+    INTERACTION_VARIABLES,
     LOST_REPLY,
     NO_ANSWER,
     REAL_KINDS,
@@ -42,6 +43,11 @@ from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.cluster import MAX_EVENTS, BootstrappedCluster, FlowCluster
+from graft.sim.flow.cooperation.calls import REORDERED, CallObserver, Mailbox
+from graft.sim.flow.cooperation.coordinator import Coordinator
+from graft.sim.flow.cooperation.interaction import Interactions, Reply
+from graft.sim.flow.cooperation.outside_signals import OutsideSignals
+from graft.sim.flow.cooperation.waits import WaitGraph
 from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, Gap, sibling
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
 from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps, NotSimulated
@@ -51,7 +57,7 @@ from graft.sim.flow.mock_values import ValueUsage
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
-from graft.sim.flow.runs import RunStart, SimulatedRun, display_path, display_run, duplicate
+from graft.sim.flow.runs import RunReport, RunStart, SimulatedRun, display_run, duplicate
 from graft.sim.flow.steps import (
     ERRORS,
     PREEMPTION,
@@ -66,7 +72,7 @@ from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, WARNING_PREFIX, WHEN_FALSE
+from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, SIGNAL, WARNING_PREFIX, WHEN_FALSE
 
 if TYPE_CHECKING:
     from graft.sim.in_process.histories import History, Problem
@@ -79,6 +85,7 @@ MAX_READY_US: Final = 60_000_000
 POLL_US: Final = 100_000  # interval between checks for idleness and completion
 MIN_SKIP_US: Final = 300_000  # shorter idle periods are not skipped
 MAX_FLOW_US: Final = 400 * 86_400 * MICRO
+MAX_LATE_TIMERS: Final = 25  # once the main runs have finished, or a cycle has formed; more count as endless
 
 
 class CoverageRecorder:
@@ -151,6 +158,9 @@ class Scenario:
     mocked: tuple[Gap, ...] = ()  # the steps whose real code cannot run
     unchecked: tuple[Gap, ...] = ()  # the invariants that need real tasks
     references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
+    setup: tuple[Command, ...] = ()  # which create the supplied runs and deployments
+    mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
+    should_end: bool = False  # the main runs are known to end without faults
 
 
 @frozen
@@ -163,6 +173,7 @@ class FlowTrial:
     variant: Variant | None = None  # None for the default mock values
     mocked: tuple[Gap, ...] = ()  # further steps whose real code cannot run, which only this trial reaches
     drawn_from: int | None = None  # the seed that stands for it in a sweep, if that is not `seed`
+    mailboxes: frozenset[Mailbox] = frozenset()  # further ones to which runs send messages in this trial
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -227,6 +238,11 @@ class FlowResult:
         restarts: The number of times that they have restarted.
         locations: The source line of each of their calls, by path.
         histories: The histories of those flows, for replays in other processes.
+        state: The fields that the run has published.
+        replies: The outcomes of the requests to it, in the order of their arrival.
+        stream: The chunks that its real tasks have emitted, without those of attempts that were repeated.
+        others: The runs that flows have started, and those from `[sim] others`, in the order of starting.
+        mailboxes: The signals and requests that runs have sent each other.
     """
 
     trial: FlowTrial
@@ -250,6 +266,11 @@ class FlowResult:
     restarts: int = 0
     locations: Mapping[str, str] = Factory(dict)
     histories: tuple[History, ...] = field(default=(), eq=False, repr=False)
+    state: Mapping[str, Any] = Factory(dict)
+    replies: tuple[Reply, ...] = ()
+    stream: tuple[Any, ...] = ()
+    others: tuple[RunReport, ...] = ()
+    mailboxes: frozenset[Mailbox] = frozenset()
 
 
 class FlowWorld:
@@ -300,6 +321,7 @@ class FlowWorld:
             self.steps.functions.isolate, self.steps.shapes = self.cluster.tier.isolate, scenario.shapes
             if scenario.racers and trial.seed % 2:
                 self.steps.functions.slow_step = scenario.racers[trial.seed // 2 % len(scenario.racers)]
+        self._prepare_cooperation()
         self._active_faults = 0  # triggered but not yet reverted
         self._faults: dict[int, list[Fault]] = {fault.point: [] for fault in trial.faults}
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
@@ -311,6 +333,24 @@ class FlowWorld:
                 self._before[fault.member, fault.operation] = fault
             elif trial.takes(fault.name):
                 self._faults[fault.point].append(fault)
+
+    def _prepare_cooperation(self) -> None:
+        scenario = self.scenario
+        main_ids = {run.start.id for run in self.runs}
+        calls = CallObserver(self.cluster, scenario.programs, main_ids, self.vary)
+        signals = OutsideSignals(calls, scenario.mailboxes | self.trial.mailboxes, main_ids)
+        self.others = Coordinator(self.cluster, scenario.simulation, calls, signals, self.checker.locations)
+        self.interactions = Interactions()
+        self.awaited_signals = set[str]()  # a request's name has its prefix
+        self.max_late_timers: float = MAX_LATE_TIMERS
+        self._late_timers = 0
+        # The waits for signals that have no mock, with their paths.
+        self._unmocked_waits: dict[StepKey, tuple[Mailbox, str]] = {}
+        # The paths of those that are left to other runs so far.
+        self._deferred_waits = set[str]()
+        self.cluster.on_new_process = calls.attach
+        self.cluster.on_applied = self.interactions.command_applied
+        self.operators.confirm = self._confirm_answer
 
     def _starts(self) -> Sequence[RunStart]:
         starts = (self.trial.variant or self.scenario).starts
@@ -327,6 +367,11 @@ class FlowWorld:
     def run(self) -> int:
         """The engine's number for that run, or 0 before it starts."""
         return self.latest.no
+
+    @property
+    def all_runs(self) -> list[SimulatedRun]:
+        """The main runs, and then the others."""
+        return [*self.runs, *self.others.runs.values()]
 
     # Trace
 
@@ -373,15 +418,27 @@ class FlowWorld:
 
     def rewind(self, survivor: FlowMember) -> None:
         """Reopen the runs and waits that finished only in the log tail that a forced failover lost."""
-        state, paths = survivor.orchestrator.engine.state, survivor.orchestrator.paths
+        state = survivor.orchestrator.engine.state
         self.steps.effects.failover_at = len(self.steps.effects.all)
         self.operators.discard_answers()
         live = {record.no: record for record in state.live_runs()}
-        for run in (run for run in self.runs if run.no in live):
+        self._rewind_others(survivor)
+        for run in (run for run in self.all_runs if run.no in live):
             run.status = "cancelling" if live[run.no].status == "cancelling" else "running"
             for key, step in sorted(state.steps.items()):
                 if step.run == run.no and step.awaits_answer:
-                    self._step_waiting(survivor, key, display_path(run.start.id, paths.path(*key)), step.reason)
+                    self._step_waiting(survivor, key, self.cluster.step_path(survivor, key), step.reason)
+
+    def _rewind_others(self, survivor: FlowMember) -> None:
+        """Forget the runs and the messages that a forced failover lost."""
+        view = survivor.orchestrator.view
+        self.others.signals.offered.clear()
+        self.others.withheld.clear()
+        for run in self.all_runs:
+            no = view.run_no(run.start.id)
+            self.interactions.rewind(view, run.start.id, None if no is None else survivor.orchestrator.values.run(no))
+            if no is None:
+                self.others.runs.pop(run.start.id, None)
 
     def _mock(self, path: str) -> Mock:
         simulation = self.scenario.simulation
@@ -463,6 +520,9 @@ class FlowWorld:
     def wall_seconds(self) -> float:
         return self.cluster.setup.epoch_ms / 1000 + self.cluster.now_us / MICRO
 
+    def is_other_run(self, run_id: str) -> bool:
+        return run_id in self.others.runs
+
     def vary(self, name: str, text: str) -> bool:
         if self.trial.takes(name) and name not in self.injected:
             self.log(text, fault=name)
@@ -474,6 +534,8 @@ class FlowWorld:
             self.checker.add(Finding(*problem))
 
     def _abandon(self, reason: str) -> None:
+        if self.others.has_lasting_cycle and not self.is_finished:
+            self._report_deadlock()
         self.is_finished = self.is_abandoned = True
         self.log(f"the simulation stops: {reason}")
 
@@ -502,11 +564,14 @@ class FlowWorld:
         record = process.orchestrator.values.run(report.run)
         if record.caller:
             return  # a hook: tracing its attempts is enough
+        if not self.is_other_run(record.id) and all(run.start.id != record.id for run in self.runs):
+            self.other_run_started(self.others.add(record), record)
+        self.interactions.run_changed(process.orchestrator.view, record)
         for scope, ordinal, status, reason, _ in report.events:
             if (scope, ordinal) == (0, NONE):
                 self._run_changed(process, record, status, reason)
                 continue
-            path = display_path(record.id, process.orchestrator.paths.path(report.run, scope, ordinal))
+            path = self.cluster.step_path(process, (report.run, scope, ordinal))
             self._coverage.step_changed(process, (report.run, scope, ordinal), path, status, reason)
             if status == "timed_out" and (deadline := self._deadline_of(path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
@@ -532,6 +597,10 @@ class FlowWorld:
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
                 self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
 
+    def other_run_started(self, run: SimulatedRun, record: Run) -> None:
+        starter = f" by `{self.cluster.labels.run(record.starter)}`" if record.starter else ""
+        self.log(f"{self.others.describe(record.id)} is started{starter}")
+
     def _note_call(self, process: FlowMember, key: StepKey, path: str, status: str) -> None:
         """Record the source line of a step that an async flow has called, and trace it if it is a timer."""
         values = process.orchestrator.values
@@ -541,6 +610,17 @@ class FlowWorld:
             self.checker.locations[path] = named.call.line
             if status == "succeeded" and not named.call.template:
                 self.log(f"the timer {self._label(path)} fires")
+            elif named.call.template and isinstance(values.call_node(record, key[2]).action, PeerAction):
+                self._note_peer_call(process, key, path, status)
+
+    def _note_peer_call(self, process: FlowMember, key: StepKey, path: str, status: str) -> None:
+        """Trace a call to another run. It has no attempt, so faults are timed relative to its own events."""
+        if status not in ("ready", "waiting", "succeeded"):
+            return
+        if status == "succeeded":
+            self.log(f"{self._label(path)} succeeds")
+        leader = self.cluster.leader
+        self._injection_point("" if leader is None else leader.id)
 
     def _label(self, path: str) -> str:
         location = self.checker.locations.get(path)
@@ -549,7 +629,40 @@ class FlowWorld:
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
         self.log(f"`{path}` waits for an answer: {reason}")
+        state = process.orchestrator.engine.state
+        mailbox = self.others.signals.mailbox(state, state.steps[key]) if key in state.steps else None
+        simulation = self.scenario.simulation
+        if reason.startswith(SIGNAL):
+            self.awaited_signals.add(reason.removeprefix(SIGNAL))
+        if mailbox is not None and known_name(path, simulation.results) not in simulation.mocks:
+            self._unmocked_waits[key] = (mailbox, path)
+            if self.others.is_active or self.others.signals.is_internal(mailbox):
+                self._defer_wait(mailbox, path)
+                return
+        if key in state.steps:  # A buffered signal may already have ended the wait.
+            self._schedule_answer(process, key, path)
+
+    def _defer_wait(self, mailbox: Mailbox, path: str) -> None:
+        """Leave a wait to the other runs, unless they cannot proceed without a signal from outside."""
+        self._deferred_waits.add(path)
+        self.others.deferred.setdefault(mailbox, known_name(path, self.scenario.simulation.results))
+
+    def _confirm_answer(self, key: StepKey) -> bool:
+        """Return whether to send an answer that is due. Its wait may be older than the first call to another run."""
+        if key not in self._unmocked_waits:
+            return True
+        mailbox, path = self._unmocked_waits[key]
+        signals = self.others.signals
+        if signals.is_internal(mailbox) or (self.others.is_active and key not in signals.offered):
+            self._defer_wait(mailbox, path)
+            return False
+        signals.invented[mailbox] += 1
+        return True
+
+    def _schedule_answer(self, process: FlowMember, key: StepKey, path: str) -> None:
         failure, fault = self._failure_for(path, 1)
+        if failure == NO_ANSWER:
+            self.others.withheld.add(key)
         if failure:
             self.fired[failure] += 1
             self.log(f"`{path}` {'gets no answer' if failure == NO_ANSWER else 'will be rejected'}", fault=fault)
@@ -557,11 +670,12 @@ class FlowWorld:
         self.covered.gaps |= self.operators.gaps
 
     def _run_changed(self, process: FlowMember, record: Run, status: str, reason: str) -> None:
-        run = next(run for run in self.runs if run.start.id == record.id)
+        is_main = not self.is_other_run(record.id)
+        run = next(run for run in self.runs if run.start.id == record.id) if is_main else self.others.runs[record.id]
         run.no = record.no
         if reason.startswith(WARNING_PREFIX):
             self.log(reason)
-        if status in FINAL and self.takes_turns and not run.is_finished:
+        if status in FINAL and is_main and self.takes_turns and not run.is_finished:
             for later in self.runs[self.runs.index(run) + 1 :][:1]:
                 self._start(later)
         if status in FINAL or status in ("running", "cancelling"):
@@ -571,7 +685,7 @@ class FlowWorld:
             run.error = "" if record.error is None else _summarize_error(record.error)
             if record.error is not None:
                 self.symptoms.run_failed(record.error)
-                if self.steps.functions is not None and (location := self.steps.functions.error_location()):
+                if self.steps.functions is not None and (location := self.steps.functions.error_location(run.no)):
                     run.error += f" at {location}"
             if status in _RUN_VERBS:
                 self.log(
@@ -579,11 +693,13 @@ class FlowWorld:
                 )
                 self._reason = reason
             deadline = self.scenario.cluster.graph.plan.root.timeout_ms
-            if status == "timed_out" and deadline is not None:
-                self.checker.check_deadline(deadline, self._waiting_in(display_path(record.id, "")))
+            if status == "timed_out" and is_main and deadline is not None:
+                self.checker.check_deadline(deadline, self._waiting_in(self.cluster.labels.path(record.id, "")))
             self.checker.check_invariants()
 
     def _run_label(self, run: SimulatedRun) -> str:
+        if self.is_other_run(run.start.id):
+            return self.others.describe(run.start.id)
         return f"`{display_run(run.start.id)}`" if self._has_several_runs else "the run"
 
     def _note_backoff(self, path: str, status: str) -> None:
@@ -613,14 +729,27 @@ class FlowWorld:
             return self.steps.world.facts()
         if name in STATE_VARIABLES:
             return self.read_state(name)
-        if name == "outputs" and (outputs := self._outputs()) is not None:
+        if name == "others":
+            return [self.report_of(other).facts() for other in self.others.runs.values()]
+        if name in INTERACTION_VARIABLES:
+            return self.report_of(run).facts()[name]
+        if name == "outputs" and (outputs := run.decoded_outputs()) is not None:
             return outputs
         raise AbsentValue(f"{name} is not available yet")
 
-    def _outputs(self) -> Any:
-        """Return the outputs, or None if the run has not succeeded."""
-        run = self.latest
-        return msgspec.json.decode(run.outputs) if run.outputs and run.status == "succeeded" else None
+    def report_of(self, run: SimulatedRun) -> RunReport:
+        id = run.start.id
+        return RunReport(
+            id=id,
+            alias=run.alias,
+            flow=run.flow or self.scenario.cluster.graph.plan.name,
+            status=run.status,
+            error=run.error,
+            outputs=run.decoded_outputs(),
+            state=self.interactions.published(id),
+            replies=self.interactions.replies(id),
+            stream=self.steps.streams.chunks(id),
+        )
 
     # Lifecycle
 
@@ -682,8 +811,17 @@ class FlowWorld:
         if self.run_fault:
             self.fired[self.run_fault] += 1
             self.log(RUN_FAULTS[self.run_fault].partition(",")[0], fault=self.run_fault)
-        self._start(self.runs[0])
+        self._set_up(iter(self.scenario.setup))
         cluster.heap.after(POLL_US, self._poll)
+
+    def _set_up(self, commands: Iterator[Command], applied: Applied | None = None) -> None:
+        """Submit the commands that supply other runs and flows, one at a time, and then start the first run."""
+        if applied is not None and applied.refused not in (None, EXISTS):
+            raise UsageError(f"the other runs and flows cannot be set up: {applied.refused}")
+        if (command := next(commands, None)) is None:
+            self._start(self.runs[0])
+        else:
+            self.cluster.submit(command, partial(self._set_up, commands))
 
     def _start(self, run: SimulatedRun) -> None:
         if self._regions.active == FORCED_FAILOVER:  # the standby might never learn of the run
@@ -713,17 +851,20 @@ class FlowWorld:
         """Detect completion or deadlock, and skip idle time."""
         is_busy = self.steps.running or self._regions.active
         if self.steps.functions is not None and self.steps.functions.rounds > self.scenario.max_rounds:
-            self._abandon(f"the flow has made more than {self.scenario.max_rounds} rounds of calls")
-        if self.is_abandoned:
+            self._stop_endless_flow()
+        if self.others.signals.mistakes and not self.is_abandoned:
+            self._abandon("it has invented a signal that a run sends")
+        if self.is_abandoned or (self.is_finished and self.others.is_active):
             return
-        if all(run.is_finished for run in self.runs) and not is_busy and not self._has_hooks():
-            self.is_finished = True
-            self.checker.check_final(self.runs, is_fault_free=not self.injected and not self.trial.fails_on_purpose)
+        if all(run.is_finished for run in self.all_runs) and not is_busy and not self._has_hooks():
+            self._finish()
             return
         self.cluster.heap.after(POLL_US, self._poll)
         if not self.run or self._active_faults or self._regions.active or not self._is_quiescent():
             return
         idle_us = self.cluster.next_due_us()
+        if self.others.is_active and self._advance_others(idle_us):
+            return
         if idle_us is None:
             if not self._help():
                 self._stop_waiting(self._stuck_reason())
@@ -733,9 +874,77 @@ class FlowWorld:
             else:
                 self.cluster.skip(idle_us)
 
+    def _stop_endless_flow(self) -> None:
+        reason = f"has made more than {self.scenario.max_rounds} rounds of calls"
+        if self.others.has_live_runs and all(run.is_finished for run in self.runs):
+            self._stop_at_limit(f"another run {reason}")
+        else:
+            self._abandon(f"the flow {reason}")
+
+    def _finish(self) -> None:
+        """End the simulation with its final checks. Other runs may still be waiting."""
+        self.is_finished = True
+        # Messages may arrive in any order, so a failure that their order causes is not excused.
+        is_fault_free = set(self.injected) <= {REORDERED} and not self.trial.fails_on_purpose
+        for run in self.others.runs.values():
+            if run.is_finished and run.status != "succeeded":
+                self.checker.check_compensation(run.start.id)
+        for run in self.others.unawaited_failures():
+            if is_fault_free:
+                self.checker.add(self.others.unawaited_failure(run))
+            else:
+                self.symptoms.add(Symptom("unawaited", run.flow))
+        self.checker.check_final(self.runs, is_fault_free=is_fault_free, is_reordered=REORDERED in self.injected)
+
+    def _advance_others(self, idle_us: int | None) -> bool:
+        """Deal with an idle period of cooperating runs. Return False if that is left to the usual rules."""
+        leader = self.cluster.leader
+        assert leader is not None, "a quiescent cluster has a leader"
+        if self.cluster.has_callbacks:
+            return False
+        graph = WaitGraph(leader)
+        main = {run.no for run in self.runs if not run.is_finished}
+        if (key := self.others.wait_to_answer(leader, graph, main)) is not None:
+            path = self.cluster.step_path(leader, key)
+            self.others.signals.offered.add(key)
+            self._deferred_waits.discard(path)
+            self._schedule_answer(leader, key, path)
+            return True
+
+        has_time = idle_us is not None and self.cluster.now_us - self.started_us + idle_us <= self.max_flow_us
+        is_late = not main or self.others.has_lasting_cycle
+        if is_late and graph.timers and idle_us is not None and idle_us > MIN_SKIP_US:
+            self._late_timers += 1
+        if has_time and not (is_late and self._late_timers > self.max_late_timers):
+            return False
+        if self._help():
+            return True
+        if self.others.has_lasting_cycle or (self.others.cycle and not graph.timers):
+            self._report_deadlock()
+        elif main or any(True for run in self.all_runs for _ in self.operators.diagnose(run.no)):
+            return False
+        else:
+            self._note_endless(graph)
+            self._finish()
+        return True
+
+    def _report_deadlock(self) -> None:
+        self.is_finished = True
+        if (leader := self.cluster.leader) is not None:
+            self.log("the runs wait for each other")
+            self.checker.add(self.others.deadlock(leader))
+
+    def _note_endless(self, graph: WaitGraph) -> None:
+        """Report the runs that are left with timers, unless they restart and so are meant to be endless."""
+        functions = self.steps.functions
+        for id, run in self.others.runs.items():
+            if run.no in graph.timers and not (functions is not None and functions.restarts[id]):
+                text = f"a run of `{run.flow}` was still going when the simulation stopped"
+                self.covered.gaps.add(Gap("endless", run.flow, text, "simulate that flow separately"))
+
     def _help(self) -> bool:
         """Ask the operators to unblock an idle run. Return False if they cannot."""
-        runs, leader = [run.no for run in self.runs], self.cluster.leader
+        runs, leader = [run.no for run in self.all_runs], self.cluster.leader
         if self.cluster.destroyed and leader is not None:  # a forced failover also blocks hooks
             runs += [run.no for run in leader.orchestrator.engine.state.live_runs() if run.caller]
         return any(map(self.operators.unblock, runs))
@@ -759,6 +968,7 @@ class FlowWorld:
             and leader.last == leader.applied
             and all(process.alive and process.is_settled for process in processes)
             and len({process.applied for process in processes}) == 1
+            and not self.others.has_pending_calls(leader)
             and not self._waits_for_unpause(leader)
             and not self._waits_for_registration(leader)
             and sum(map(len, leader.orchestrator.engine.state.attempts.values())) == len(self.steps.running)
@@ -777,14 +987,19 @@ class FlowWorld:
         return any(run.paused for run in leader.orchestrator.engine.state.live_runs())
 
     def _awaits_answer(self) -> bool:
+        """Return whether the runs wait for an answer that need never come."""
         leader = self.cluster.leader
+        if leader is not None and self.others.is_active:
+            main = {run.no for run in self.runs if not run.is_finished}
+            if not self.others.may_wait_forever(leader, main, should_end=self.scenario.should_end):
+                return False
         return leader is not None and any(
             step.awaits_answer for step in leader.orchestrator.engine.state.steps.values()
         )
 
     def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
         """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
-        is_blocked = any(True for run in self.runs for _ in self.operators.diagnose(run.no))
+        is_blocked = any(True for run in self.all_runs for _ in self.operators.diagnose(run.no))
         if self.steps.functions is not None and not is_blocked and (is_limit or self._awaits_answer()):
             self._abandon(reason)
         elif is_limit and not (is_blocked or self._awaits_answer() or self._has_queued_steps()):
@@ -806,7 +1021,7 @@ class FlowWorld:
     def _report_stuck(self, reason: str) -> None:
         self.is_finished = True
         self.log(f"the run does not finish: {reason}")
-        blocked = [finding for run in self.runs for finding in self.operators.diagnose(run.no)]
+        blocked = [finding for run in self.all_runs for finding in self.operators.diagnose(run.no)]
         for finding in blocked or [Finding("no_end", "", f"the run does not finish: {reason}")]:
             self.checker.add(finding)
 
@@ -815,11 +1030,11 @@ class FlowWorld:
         assert leader is not None, "a quiescent cluster has a leader"
         engine, paths = leader.orchestrator.engine, leader.orchestrator.paths
         waits, blocked = WaitInspector(engine, paths), list[str]()
-        for run in self.runs:
+        for run in self.all_runs:
             for step in engine.state.steps_of_run(run.no):
                 if step.status in ("waiting", "queued", "uncertain") and not step.is_suspended:
                     reason = waits.step_reason(step) if step.status == "queued" else step.reason
-                    path = display_path(run.start.id, paths.path(step.run, step.scope, step.ordinal))
+                    path = self.cluster.step_path(leader, (step.run, step.scope, step.ordinal))
                     blocked.append(f"`{path}` is {step.status}: {reason}")
         return "; ".join(blocked[:3]) or "it is waiting for running steps"
 
@@ -835,6 +1050,11 @@ class FlowWorld:
         coverage.merge(self._call_coverage())
         coverage.gaps.update(self.scenario.mocked, self.trial.mocked, self.scenario.unchecked)
         coverage.mocked.update(self._mocked_by_default())
+        coverage.gaps.update(self.others.gaps())
+        for finding in self.others.missing_findings():
+            # It comes first, since it is the likely cause of the others.
+            self.checker.findings = {finding.key: evolve(finding, line=len(self.trace))} | self.checker.findings
+        report = self.report_of(self.latest)
         unverified = (effect for effect in effects.all if not (effect.undoes or effect.is_declared or effect.is_real))
         done = Counter((effect.name, effect.key) for effect in unverified)
         hashes = [process.orchestrator.engine.state_hash() for process in self.cluster.processes.values()]
@@ -851,7 +1071,7 @@ class FlowWorld:
             course=RunProfile(
                 self.point_count,
                 tuple(effects.attempt_counts),
-                tuple(self.prompted),
+                tuple(path for path in self.prompted if path not in self._deferred_waits),
                 dict(self._operations),
                 tuple(self._jobs),
                 self.task_points,
@@ -862,12 +1082,17 @@ class FlowWorld:
             trace_hash=self.cluster.trace.hexdigest(),
             events=self.cluster.events,
             symptoms=self.symptoms.collect(effects.all),
-            outputs=self._outputs(),
+            outputs=report.outputs,
             world=self.steps.world.facts(),
             rounds=0 if functions is None else functions.rounds,
-            restarts=0 if functions is None else functions.restarts,
+            restarts=0 if functions is None else functions.restarts[""],
             locations=self.checker.locations,
             histories=() if functions is None else tuple(functions.histories),
+            state=report.state,
+            replies=report.replies,
+            stream=report.stream,
+            others=tuple(map(self.report_of, self.others.runs.values())),
+            mailboxes=frozenset(self.others.calls.mailboxes),
         )
 
 
@@ -914,12 +1139,21 @@ _TRACED_STATUSES: Final = frozenset({"uncertain", "skipped", "cancelled", "timed
 
 
 def run_trial(scenario: Scenario, trial: FlowTrial) -> FlowResult:
-    """Run a trial. If a step that only `runs_all` has made real cannot run, mock it and start again."""
+    """Run a trial, and start again with whatever it shows to be needed.
+
+    That is a mock for a step that only `runs_all` has made real and that cannot run, or the knowledge that a run sends
+    a signal which the simulator has invented.
+    """
+    # A rerun command could not pass on what an earlier simulation has found.
+    trial = evolve(trial, mailboxes=frozenset())
     while True:
         world = FlowWorld(scenario, trial)
         try:
             with quiet_members():
-                return world.simulate()
+                result = world.simulate()
+            if not world.others.signals.mistakes:
+                return result
+            trial = evolve(trial, mailboxes=trial.mailboxes | world.others.signals.mistakes)
         except NotSimulated as error:
             name = known_name(error.path, scenario.simulation.results)
             is_optional = scenario.simulation.runs_all and name not in scenario.simulation.real_steps

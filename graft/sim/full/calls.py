@@ -92,7 +92,8 @@ class TaskCall:
 
     @property
     def key(self) -> tuple[str, str]:
-        return self.path, self.assignment.idempotency_key
+        # The path names the run, whose id may differ between the simulations that are compared.
+        return self.path, self.assignment.idempotency_key.removeprefix(self.assignment.run_id)
 
     @property
     def is_dead(self) -> bool:

@@ -25,7 +25,6 @@ from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_FAULTS
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.runs import display_path
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.task_faults import END
 from graft.sim.flow.world import FlowWorld
@@ -140,7 +139,8 @@ class RunEnvironment:
 
     async def start_call(self, assignment: Assignment, member: str, is_host_alive: Callable[[], bool]) -> TaskCall:
         """Wait for a call's turn, and record it."""
-        path, trial = display_path(assignment.run_id, assignment.path), self.world.trial
+        path = self.world.cluster.labels.path(assignment.run_id, assignment.path)
+        trial = self.world.trial
         call = TaskCall(assignment, path, known_name(path, self._simulation.results), member, is_host_alive)
         await trio.sleep(MAX_START_SECONDS * self._rng("start", path).random())
         with trio.move_on_after(MAX_TURN_SECONDS):
@@ -320,7 +320,7 @@ class RunEnvironment:
         modelled = {effect.path for effect in steps.effects.all if steps.world.model_of(effect.name)}
         repeats = sum(effect.path in modelled for effect in steps.effects.all) - len(modelled)
         return (
-            {run.status for run in world.runs},
+            {run.status for run in world.runs} | {f"{run.flow} {run.status}" for run in world.others.runs.values()},
             world.checker.measures.unsuccessful(),
             world.symptoms.expired,
             {call.name for call in self.calls if HOOK_MARK in call.assignment.run_id},

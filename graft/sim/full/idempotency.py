@@ -151,9 +151,13 @@ class RecoveryCheck:
             return False
         if any(call.key not in sample.returned for sample in samples):
             return False
-        if not call.assignment.undoes_key and all(run.status == "succeeded" for run in self._world.runs):
+        if not call.assignment.undoes_key and self._has_succeeded():
             return False
         return call.key not in self._rerun(self._world.trial, Script(retry_seconds=LATE_SECONDS)).returned
+
+    def _has_succeeded(self) -> bool:
+        world = self._world
+        return all(run.status == "succeeded" for run in world.runs) and not world.others.unawaited_failures()
 
     def _culprit(self, failed: TaskCall) -> TaskCall | None:
         """Return the crash that was the run's only fault, or else the step's first call if that was disturbed."""

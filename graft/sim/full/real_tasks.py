@@ -67,6 +67,8 @@ async def run_step(
     """Run a step's code in the sandbox. Raises `TaskCrashed`, `StepFailure` or the code's own exception."""
     sandbox, imported = environment.sandbox, None
     in_step.set(attempt.assignment.path)  # for the rest of the attempt's task
+    emit = environment.world.steps.streams.emitter(attempt.assignment)
+    attempt.open_stream = lambda: emit  # type: ignore[method-assign]
     with sandbox.original_directory():
         attempt.assignment = replace(attempt.assignment, base=attempt.assignment.base.resolve())
         if isinstance(action, PythonAction):

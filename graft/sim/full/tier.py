@@ -220,7 +220,7 @@ def _check_runnable(tasks: RunEnvironment) -> None:
     if not world.scenario.simulation.runs_all or world.injected or world.trial.variant is not None:
         return
     has_mocks = bool(world.steps.effects.nodes.keys() - world.steps.called)
-    for call in tasks.latest.values() if any(run.status == "failed" for run in world.runs) else ():
+    for call in tasks.latest.values() if any(run.status == "failed" for run in world.all_runs) else ():
         is_command = call.assignment.node.kind != "python"
         if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
             remedy = "it has no network, and can write only below the working directory"

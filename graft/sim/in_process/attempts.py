@@ -30,10 +30,14 @@ _RESOURCES: Final[Any] = SimpleNamespace(
 
 
 class InlineAttempt(RunningAttempt):
-    """An attempt that runs on the calling thread. Its log is discarded."""
+    """An attempt that runs on the calling thread. Its log is discarded, and `emit` gets its chunks."""
 
-    def __init__(self, assignment: Assignment) -> None:
+    def __init__(self, assignment: Assignment, emit: Callable[[Any], None] = lambda chunk: None) -> None:
         super().__init__(assignment, lambda assignment, outcome: None, _RESOURCES)
+        self._emit_chunk = emit
+
+    def open_stream(self) -> Callable[[Any], None]:
+        return self._emit_chunk
 
     def timeout_clock(self) -> Callable[[], float]:
         limit_ms = self.assignment.node.timeout_ms

@@ -7,6 +7,7 @@ import os
 import re
 import traceback
 import typing
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context
@@ -54,6 +55,9 @@ class FunctionObserver(Protocol):
     @property
     def wall_seconds(self) -> float: ...
 
+    def is_other_run(self, run_id: str) -> bool:
+        """Return whether a run is not one of the flow under test."""
+
     def vary(self, name: str, text: str) -> bool:
         """Record a variation as a fault, unless shrinking has removed it. Return whether it applies."""
 
@@ -74,8 +78,8 @@ class FlowFunctions:
 
     Attributes:
         is_controlled: Their clocks and random numbers are simulated, and their output is discarded.
-        rounds: The number of activations that have made calls or restarted.
-        restarts: The number of restarts.
+        rounds: The number of activations that have made calls or restarted, in the main runs or in any other one.
+        restarts: The number of restarts, by the id of another run, or by "" for the main runs.
         slow_step: The path of the step that is to lose its races, or None if no step may be slow.
         errors: The exception with which each function has failed.
         histories: Those of all functions, if they are checked.
@@ -85,12 +89,14 @@ class FlowFunctions:
         self._program, self._seed, self._observer, self._is_checking = program, seed, observer, is_checking
         self.isolate: Callable[[], AbstractContextManager[object]] = nullcontext  # from the tier
         self.is_controlled = True
-        self.rounds = self.restarts = 0
+        self.rounds = 0
+        self.restarts = Counter[str]()
+        self._rounds = Counter[str]()  # like `restarts`
         self.slow_step: str | None = None
         self.errors: dict[StepKey, BaseException] = {}
         self.histories: list[History] = []
         self.variables = ModuleState()
-        self._coroutines: dict[tuple[int, int], _Coroutine] = {}  # by run and scope
+        self._coroutines: dict[tuple[str, int], _Coroutine] = {}  # by the run's id and the scope
         self._closures: dict[str, dict[str, tuple[Callable[..., Any], Context]]] = {}  # by name and idempotency key
         self._deadlines: list[float] = []
         self._base = program.base  # of the latest flow, which its tasks are likely to share
@@ -128,15 +134,16 @@ class FlowFunctions:
 
     def _coroutine(self, attempt: InlineAttempt, page: JournalPage) -> _Coroutine:
         assignment = attempt.assignment
-        if (coroutine := self._coroutines.get(assignment.key[:2])) is not None:
+        key = (assignment.run_id, assignment.key[1])
+        if (coroutine := self._coroutines.get(key)) is not None:
             if coroutine.host.execution.can_continue(page):
                 return coroutine
-            self._evict(self._coroutines.pop(assignment.key[:2]))
+            self._evict(self._coroutines.pop(key))
         seed = page.seed or stream(self._seed, "flow", *assignment.key, page.epoch).u64() >> 2 or 1
         readings = Readings(seed, self._observer.wall_seconds)
         history = History(assignment.node, assignment.base, replace(page, seed=seed), readings=readings.values)
         host = SimulatedHost(attempt, self._program, history)
-        coroutine = self._coroutines[assignment.key[:2]] = _Coroutine(history, host, readings, [])
+        coroutine = self._coroutines[key] = _Coroutine(history, host, readings, [])
         self._base = assignment.base
         if self._is_checking:
             self.histories.append(history)
@@ -154,17 +161,20 @@ class FlowFunctions:
         if report.error is not None:
             self.errors[attempt.assignment.key] = report.error
         calls = [new.call for new in report.activation.calls]
-        self.rounds += bool(calls or report.activation.restarts)
-        self.restarts += report.activation.restarts
+        run_id = attempt.assignment.run_id
+        counted = run_id if self._observer.is_other_run(run_id) else ""
+        self._rounds[counted] += bool(calls or report.activation.restarts)
+        self.rounds = max(self.rounds, self._rounds[counted])
+        self.restarts[counted] += report.activation.restarts
         self._deadlines += (now + call.sleep_ms / 1000 for call in calls if call.sleep_ms)
         if self._is_checking and not report.activation.needs_page:
             coroutine.reports.append(report)
             self._check(coroutine)
         return report
 
-    def error_location(self) -> str:
-        """Return the innermost line of the project at which the first function has failed, or ""."""
-        error = next(iter(self.errors.values()), None)
+    def error_location(self, run: int) -> str:
+        """Return the innermost line of the project at which the first function of a run has failed, or ""."""
+        error = next((error for key, error in self.errors.items() if key[0] == run), None)
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         frames = traceback.walk_tb(None if error is None else error.__traceback__)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from graft.async_flows.peers.started_flows import compile_started_flow
 from graft.async_flows.pending import describe_call
@@ -25,7 +25,7 @@ from graft.async_flows.services import StartedFlow
 from graft.async_flows.specs import StartableFlow, StepSpec
 from graft.async_flows.templates import template_of
 from graft.expressions import ProgramCache
-from graft.plan import Node
+from graft.plan import Node, decode, encode
 from graft.plan.calls import JournalPage, PageEntry
 from graft.plan.tags import displayed
 from graft.sim.in_process.attempts import InlineAttempt
@@ -100,10 +100,14 @@ class SimulatedHost(FlowHost):
 
     def template(self, spec: StepSpec) -> bytes:
         secrets = self.execution.loop.secrets
-        return template_of(self._flow, spec, secrets, self._history.base, self._program, app_name=self._program.app)
+        program = self._program
+        template = template_of(self._flow, spec, secrets, self._history.base, program, app_name=program.app)
+        return encode(program.replace_flows(decode(template), keeps_root=True)) if spec.is_sub_flow else template
 
     def started_flow(self, flow: StartableFlow) -> StartedFlow:
-        return compile_started_flow(flow, self._history.base, self._program, app_name=self._program.app)
+        started = compile_started_flow(flow, self._history.base, self._program, app_name=self._program.app)
+        plan = self._program.plan_to_start(started.plan)
+        return evolve(started, plan=plan, encoded=encode(plan).decode())
 
 
 class _ReplayHost(SimulatedHost):

@@ -12,13 +12,16 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final
 
+from attrs import evolve
 from msgspec.structs import replace
 
+from graft.async_flows.templates import placed_anywhere
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
-from graft.plan.sim_settings import Simulation
+from graft.plan.sim_settings import OtherFlow, Simulation
 from graft.plan.types import problems
+from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, import_target
@@ -39,6 +42,7 @@ class Program:
 
     Attributes:
         on_template: Called with each template, the settings that its compilation has inferred, and a result or None.
+        replace_flows: Applies a test's mocks of flows to a plan, except to its root if `keeps_root` is set.
         modules: The project's modules that the async flows can reach, by name.
         untyped: The mocked tasks whose return annotation is missing or vague.
         sub_flows: The names of the steps that have run other flows.
@@ -49,6 +53,7 @@ class Program:
         self.app = ""  # the name of the root flow's app
         self.importing: Importing = nullcontext
         self.on_template: Callable[[Plan, Simulation, Any], None] = lambda plan, simulation, example: None
+        self.replace_flows: Callable[..., Plan] = lambda plan, keeps_root: plan
         self.modules: dict[str, ModuleType] = {}
         self.untyped: dict[str, None] = {}
         self.sub_flows = set[str]()
@@ -70,6 +75,17 @@ class Program:
         with suppress(Exception):  # the type that the compiler has inferred then has to do
             example = json_form(example_of(returns))
         self.on_template(template, simulation, example)
+
+    def plan_to_start(self, plan: Plan) -> Plan:
+        """Return the plan that another run gets in a simulation."""
+        return self.replace_flows(without_secrets(plan), keeps_root=False)
+
+    def supplied_plan(self, flow: OtherFlow) -> Plan:
+        """Return the plan for a flow of `[sim] others` or `deployed`, and note its steps."""
+        # The simulated members were set up without its needs.
+        plan = evolve(flow.plan, blocks=tuple(map(placed_anywhere, flow.plan.blocks)))
+        self.compiled(plan, flow.simulation, None)
+        return self.plan_to_start(plan)
 
     def locate(self, assignment: Assignment) -> Assignment:
         """Give an assignment the real directory of its flow. A simulated run has the directory `/`."""

@@ -1,0 +1,56 @@
+"""Compiling the flows of the runs and deployments that a simulation is given."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from attrs import Factory, evolve, field, frozen
+
+from graft.app.flows.loading import compile_flow
+from graft.app.flows.python_flows import python_target
+from graft.errors import InvalidFlow, UsageError
+from graft.plan.sim_settings import OtherFlow, Simulation
+from graft_dsl.python.steps import FlowFunction
+
+
+@frozen
+class OtherRun:
+    """A run that exists before the one that `play` starts, for that one to address.
+
+    Attributes:
+        flow: Its flow.
+        params: Its params.
+        id: Its id.
+        alias: Its alias, instead of an id.
+    """
+
+    flow: str | Path | FlowFunction
+    params: Mapping[str, Any] = Factory(dict)
+    id: str = field(default="", kw_only=True)
+    alias: str = field(default="", kw_only=True)
+
+
+def with_other_flows(simulation: Simulation) -> Simulation:
+    """Compile the flows that `others` and `deployed` name, unless `flows` has them. Raises GraftError."""
+    flows = dict(simulation.flows)
+    for reference in (*(run.flow for run in simulation.others or ()), *(simulation.deployed or ())):
+        if reference in flows:
+            continue
+        try:
+            compiled = compile_flow(_locate(reference, simulation.base), allow_outside=True)
+        except InvalidFlow:
+            raise
+        except UsageError as error:
+            raise UsageError(f"the flow {reference} in [sim]: {error.message}", hint=error.hint) from None
+        flows[reference] = OtherFlow(compiled.plan, compiled.simulation)
+    return evolve(simulation, flows=flows)
+
+
+def _locate(reference: str, base: str) -> str:
+    """Return the FLOW argument for a flow that is named relative to `base`."""
+    target = python_target(reference, base)
+    is_module = target is not None and reference.rpartition(":")[0] == target.module
+    return reference if is_module else os.path.join(base, reference)
