@@ -146,13 +146,14 @@ class EventDecoder:
 
     def _peer_result(self, call: AwaitedCall, target: PeerCall, entry: PageEntry) -> Any:
         """Return the result of an operation on another run. Raises ValueError if it does not match `returns`."""
-        if entry.converted is not None:
+        is_converted = target.returns is not Any
+        if is_converted and entry.converted is not None:
             return self._decoder.decode(entry.converted)
         services = self._loop.services
         result = restore_result(call.spec, target, services.load(entry.value), self._decoder, services)
-        if target.returns is Any:
-            return result
-        return self._record_conversion(call, result)
+        if is_converted:
+            return self._record_conversion(call, result)
+        return result
 
     # Messages. A validator may raise anything, and no sender's data may stop the run.
 

@@ -89,6 +89,7 @@ def test_ordinary_edits_do_not_strand_a_run(new_release, shared_data):
     assert calls == ["reserve", "old prompt"]
 
 
+@pytest.mark.release
 def test_a_start_that_has_gained_a_field_is_not_repeated(new_release, shared_data):
     async def ship(cart: Cart):
         await signal("go")

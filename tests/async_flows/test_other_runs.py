@@ -178,7 +178,7 @@ async def relies():
     return await graft.arun(unreliable)
 
 
-async def test_a_retry_gets_the_result_of_a_retried_run(local):
+async def test_a_retry_gets_the_result_of_a_retried_run(local, eviction):
     error = await local.fail(relies)
     (child,) = started_by(local)
     assert error.type == "python.RunFailed"
@@ -270,24 +270,24 @@ async def fleet():
     states = {}
     for name, machine in machines.items():
         try:
-            states[name] = await machine.result(timeout=12)
+            states[name] = await machine.result(timeout=3)
         except TimeoutError as error:
             states[name] = str(error)
     return states
 
 
-async def test_a_signal_reaches_only_the_addressed_run(local, eviction):
+async def test_a_signal_reaches_only_the_addressed_run(local):
     await local.start(fleet)
     await local.reach("result_waiter", reason=PEER)
     await local.runs.signal("b", "go", "ready")
-    timed_out = "`result_waiter` has not finished in 12 s; the other run continues"
+    timed_out = "`result_waiter` has not finished in 3 s; the other run continues"
     assert await local.result() == {"a": timed_out, "b": "ready"}
     assert local.runs.status("a") == "running"
 
 
 @flow
 async def process(item: int):
-    await sleep(6 if item == 0 else 0.1)
+    await sleep(2 if item == 0 else 0.1)
     await echo(item)
 
 
@@ -344,7 +344,7 @@ async def test_cancelling_cancels_only_the_run_of_an_anonymous_arun(site):
 @flow
 async def impatient():
     run = await graft.astart(waiter, id="slow")
-    return await run.result(timeout=5)
+    return await run.result(timeout=1)
 
 
 async def test_a_retry_waits_again_after_an_uncaught_timeout(local):
@@ -429,12 +429,12 @@ async def banks():
         await bank.request("add", "five")
     with pytest.raises(ValueError, match="does not match `returns`"):
         await bank.request("add", 0, returns=int)
-    for timeout in (0, 3):
+    for timeout in (0, 1):
         with pytest.raises(TimeoutError):
             await bank.request("unheard", timeout=timeout)
 
     before = await bank.state()
-    for timeout in (0, 3):
+    for timeout in (0, 1):
         with pytest.raises(TimeoutError):
             await bank.state(after=before.version, timeout=timeout)
     change = asyncio.create_task(bank.state(after=before.version, returns=Balance))

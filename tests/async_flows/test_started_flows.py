@@ -184,7 +184,7 @@ def report_failure() -> None:
 
 @flow(
     name="renamed",
-    timeout="1m",
+    timeout="5s",
     concurrency={"key": "all", "limit": 1},
     resources={"gpu": 1},
     on={"failure": {"python": report_failure}},
@@ -277,6 +277,7 @@ async def sells():
     return [await graft.arun(target, params) for target in (packs, "packs", plain)]
 
 
+@pytest.mark.slow
 def test_an_app_starts_its_own_flows_and_plain_ones():
     with shop.testing():
         assert graft.run(sells) == [Decimal("1.10")] * 3
@@ -325,7 +326,7 @@ print(graft.run(nested, {"point": Point(1), "scale": Scale(by=3), "depth": 1}, d
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_script_starts_the_flows_that_it_sends_by_value(tmp_path):
     (tmp_path / "script.py").write_text(BY_VALUE)
     done = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -190,8 +190,9 @@ class JournalReader:
         entry.value = self._values.out(scope.run, scope.no, entry.ordinal)
         node = journal.template(entry.ordinal).plan.root.nodes[0]
         entry.is_irrevocable = is_irrevocable(node)
-        if step.answer:
+        if step.answer or step.peer is not None:
             entry.converted = self._converted(entry.ordinal)
+        if step.answer:
             request = stored_request(self._view, scope.run, step.answer)
             if request:
                 entry.request_id = request[1]
