@@ -1,10 +1,13 @@
-"""Debounce the events of each key, and handle them in batches. Each key has one run."""
+"""Debounce the events of each key, and handle them in batches. Each active key has one run."""
 
 import sys
+from contextlib import suppress
 from datetime import timedelta
 
 import graft
 from graft import Retry, flow, signal, task
+
+IDLE = timedelta(minutes=10)
 
 
 @task(retry=Retry(10))
@@ -14,8 +17,15 @@ def send_digest(user: str, events: list[str]) -> None:
 
 
 @flow
-async def digest(user: str, quiet: timedelta = timedelta(seconds=2), size: int = 100) -> None:
-    events = [await signal("event", returns=str)]
+async def digest(
+    user: str, quiet: timedelta = timedelta(seconds=2), size: int = 100, idle: timedelta | None = None
+) -> None:
+    """Send a user's events in batches. With `idle`, end when no event has arrived for that long."""
+    try:
+        events = [await signal("event", returns=str, timeout=idle)]
+    except TimeoutError:
+        await close_and_drain(user, size)
+        return
     with graft.move_on_after(10 * quiet):  # a steady trickle must not delay the batch forever
         while len(events) < size:
             with graft.move_on_after(quiet) as pause:
@@ -26,10 +36,29 @@ async def digest(user: str, quiet: timedelta = timedelta(seconds=2), size: int =
     graft.restart()  # events that have arrived meanwhile are kept
 
 
+async def close_and_drain(user: str, size: int) -> None:
+    """Refuse further events, and send those that have arrived since the wait timed out."""
+    await graft.close_signal("event")
+    events = []
+    with suppress(TimeoutError):
+        while True:
+            events.append(await signal("event", returns=str, timeout=0))
+    for start in range(0, len(events), size):
+        await send_digest(user, events[start : start + size])
+
+
 def notify(user: str, event: str, **params: object) -> graft.Run:
     """Add an event to a user's next digest. The event is its own id, so a repeated call has no effect."""
-    params = {"user": user, **params}
-    return graft.signal_with_start(digest, "event", event, id=f"digest-{user}", params=params, signal_id=event)
+    params = {"user": user, "idle": IDLE, **params}
+    return graft.signal_with_start(digest, "event", event, alias=f"digest-{user}", params=params, signal_id=event)
+
+
+async def anotify(user: str, event: str, **params: object) -> graft.AsyncRun:
+    """Add an event like `notify`, from async code or from a flow."""
+    params = {"user": user, "idle": IDLE, **params}
+    return await graft.asignal_with_start(
+        digest, "event", event, alias=f"digest-{user}", params=params, signal_id=event
+    )
 
 
 if __name__ == "__main__":

@@ -1,9 +1,19 @@
-"""Helpers for the examples that use large libraries."""
+"""Helpers for the examples that run in separate processes."""
 
 import json
+import subprocess
+import sys
 from collections import Counter
 
 TIMEOUT_SECONDS = 600  # each wait spans several processes that import those libraries
+
+
+def python(directory, *arguments):
+    done = subprocess.run(
+        [sys.executable, *arguments], cwd=directory, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def lost_attempts(output):

@@ -18,21 +18,13 @@ import httpx2
 import pytest
 
 from tests.bench.members import descendants, free_addresses
-from tests.examples.helpers import TIMEOUT_SECONDS
+from tests.examples.helpers import TIMEOUT_SECONDS, python
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 REPLY = "I have refunded 3490 cents for A17."
-
-
-def python(directory, *arguments):
-    done = subprocess.run(
-        [sys.executable, *arguments], cwd=directory, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 class Model(runpy.run_path(str(EXAMPLES / "chat/model_server.py"))["Handler"]):
