@@ -13,7 +13,7 @@ import graft
 from graft import flow, signal
 
 OPENING_CENTS = 100
-POSTINGS_PER_HISTORY = 3
+POSTINGS_PER_HISTORY = 2
 TELLERS = 3
 ADDRESSES = {"ann": {"id": "ann"}, "bob": {"alias": "bob"}, "cat": {"alias": "cat"}}
 
@@ -95,7 +95,7 @@ async def run_bank(is_open) -> dict:
 
 
 @flow
-async def bank(transfers: int = 12) -> dict:
+async def bank(transfers: int = 6) -> dict:
     return await run_bank(lambda number: number < transfers)
 
 

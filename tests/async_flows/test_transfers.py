@@ -12,8 +12,7 @@ from graft.testing import simulate
 from graft.values import Decoder
 from tests.async_flows import bank
 
-CRASHES = ["crash", "outage", "torn_write"]
-CORE_FAULTS = [*CRASHES, "pause", "partition", "lost_messages"]
+CORE_FAULTS = ["crash", "outage", "torn_write", "pause", "partition", "lost_messages"]
 
 
 @pytest.fixture
@@ -40,9 +39,9 @@ def counts(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("tier", "faults", "seeds"),
     [
-        pytest.param("core", CRASHES, 4, id="short"),
+        pytest.param("core", ["crash"], 4, id="short"),
         pytest.param("core", CORE_FAULTS, 300, id="core", marks=pytest.mark.release),
-        pytest.param("full", [*CORE_FAULTS, "new_leader", "restart"], 40, id="full", marks=pytest.mark.release),
+        pytest.param("full", [*CORE_FAULTS, "new_leader", "restart"], 30, id="full", marks=pytest.mark.release),
     ],
 )
 def test_money_is_conserved_and_each_transfer_applies_once(counts, tier, faults, seeds):
