@@ -39,7 +39,7 @@ def counts(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("tier", "faults", "seeds"),
     [
-        pytest.param("core", ["crash"], 4, id="short"),
+        pytest.param("core", ["crash"], 4, id="short", marks=pytest.mark.slow),
         pytest.param("core", CORE_FAULTS, 300, id="core", marks=pytest.mark.release),
         pytest.param("full", [*CORE_FAULTS, "new_leader", "restart"], 30, id="full", marks=pytest.mark.release),
     ],
