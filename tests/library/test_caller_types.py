@@ -15,7 +15,7 @@ from tests.support.matrices import release_except
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("addressed", release_except(["directory", "server", "app"], in_ci={1}), indirect=True)
+@pytest.mark.parametrize("addressed", release_except(["directory", "server", "app"], in_ci={0}), indirect=True)
 def test_replies_state_and_exceptions_have_their_types(addressed):
     booking = addressed.Booking(addressed.Language.FRENCH, date(2026, 3, 2))
     assert graft.request_with_start(addressed.desk, "echo", booking, alias="a", returns=addressed.Booking) == booking
