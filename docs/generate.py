@@ -466,7 +466,9 @@ NOT_CONSTRUCTED = (
     "FlowInfo",
     "Nursery",
     "PublishedState",
-    "Request",
+    "graft.Request",
+    "Reply",
+    "RunReport",
     "RequestRejected",
     "Planned",
     "PlayedRun",
@@ -540,7 +542,7 @@ def python_api() -> str:
             value = getattr(import_module(module), name)
             function = value.__init__ if inspect.isclass(value) else value
             parts.append(f"### `{module}.{name}`")
-            if inspect.isfunction(function) and name not in NOT_CONSTRUCTED:
+            if inspect.isfunction(function) and not {name, f"{module}.{name}"} & set(NOT_CONSTRUCTED):
                 parts.append(code(format_signature(name, function)))
             parts.append(format_docstring(value))
             if inspect.isclass(value):
@@ -582,6 +584,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "fields-of-retry": lambda: fields_of(keys.MODIFIERS["retry"].shape),
     "fields-of-secret": lambda: fields_of(keys.SECRET),
     "fields-of-sim": lambda: fields_of(keys.SIM),
+    "fields-of-sim-other": lambda: fields_of(keys.SIM_OTHER),
     "fields-of-sim-run": lambda: fields_of(keys.SIM_RUN),
     "fields-of-state": lambda: fields_of(keys.STATE_FIELD),
     "functions": functions,

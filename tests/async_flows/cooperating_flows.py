@@ -1,6 +1,7 @@
 """Flows that cooperate, for the tests of `play` and `graft sim`. A comment marks each line that a finding names."""
 
 import contextlib
+import random
 
 import graft
 from graft import approval, flow, http, signal, sleep, task
@@ -171,6 +172,36 @@ async def broken() -> None:
 @flow
 async def forgets() -> None:
     await graft.astart(broken)
+
+
+@flow
+async def awaits_an_account() -> None:
+    wallet = await graft.astart(account, id="a")
+    await wallet.request("add", 1)
+    await wallet.result()
+
+
+@flow
+async def leaves_mail() -> None:
+    await pack("pen").undo(pack, "nothing")
+    await http("https://mail.example/send", method="POST")
+    raise ValueError("too late")
+
+
+@flow
+async def awaits_leaves_mail() -> None:
+    with contextlib.suppress(graft.RunFailed):
+        await graft.arun(leaves_mail)
+
+
+@flow
+async def random_child() -> None:
+    await pack(str(random.random()))  # draws
+
+
+@flow
+async def starts_a_random_child() -> None:
+    await graft.astart(random_child)
 
 
 @flow

@@ -1,6 +1,7 @@
 """`graft.testing.play` with requests, published state, streams, mocked flows and cooperating runs."""
 
 from pathlib import Path
+from typing import Annotated
 
 import pytest
 
@@ -263,7 +264,7 @@ def test_the_flows_of_an_app_cooperate_without_it(tmp_path):
     app = graft.App("cooperating", data=tmp_path / "data")
 
     @app.flow
-    async def echo(password: graft.Secret) -> str:
+    async def echo(password: Annotated[str, graft.Param(secret=True)]) -> str:
         return await signal("text")
 
     @app.flow

@@ -14,6 +14,7 @@ from graft.testing.simulation import TestedFlow
 
 SOURCE = Path(__file__).with_name("cooperating_flows.py")
 MEMBER_FAULTS = ["crash", "outage", "partition"]
+NO_FAULTS = ["preemption"]  # No flow here has a job that this fault could hit.
 
 
 @pytest.fixture(autouse=True)
@@ -81,7 +82,7 @@ def test_an_endless_run_does_not_keep_the_simulation_going():
 
 
 def test_the_order_of_messages_varies_and_its_failure_is_reproducible():
-    report = finding_of("assumes_order", faults=["no_answer"])  # It has no wait that this fault could hit.
+    report = finding_of("assumes_order", faults=NO_FAULTS)
     assert "b came first" in report
     assert "when its messages arrive in another order" in report
     seed = int(re.search(r"--seed (\d+)", report)[1])
@@ -96,17 +97,29 @@ BUGS = {
     "deadlocks_beside_a_heartbeat": ("wait for each other forever",),
     "exclusive": ("concurrency key", marked_line("holds")),
     "forgets": ("no run has awaited it", "out of stock", marked_line("raises")),
-    "reserves": ("no run `stock`", marked_line("addresses"), "others"),
+    "awaits_an_account": ("the run does not finish", "run: a"),
+    "awaits_leaves_mail": ("the effect of `http` remains",),
+    "starts_a_random_child": ("depends on `random.random()`", marked_line("draws")),
+    "reserves": (
+        "no run `stock`",
+        marked_line("addresses"),
+        '@flow(sim={"others": [{"flow": "FILE:FLOW", "id": "stock"}]})',
+    ),
     "starts_by_name": ("no deployed flow `shipment`", "deployed"),
-    "starts_a_poster": ("`http` took effect twice", "`poster.1:http`"),
 }
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_a_bug_is_found(name):
-    report = finding_of(name)
+def test_a_bug_is_found_without_faults(name):
+    report = finding_of(name, 1, faults=NO_FAULTS)
     for expected in BUGS[name]:
         assert expected in report
+
+
+def test_faults_hit_the_steps_of_a_started_run():
+    report = finding_of("starts_a_poster", faults=["lost_reply"])
+    assert "`http` took effect twice" in report
+    assert "`poster.1:http`" in report
 
 
 def test_an_unawaited_failure_after_a_fault_is_reported():

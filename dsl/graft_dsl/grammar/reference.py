@@ -67,7 +67,8 @@ def _simulation() -> Iterator[str]:
         yield f"| `{name}` | {model.doc} | {read} |"
     yield from ("", "### `[[sim.invariant]]`", "", *_fields(INVARIANT))
     yield from (
-        "Invariants can use `params`, `run`, `outputs`, `world` and these functions:",
+        "Invariants can use `params`, `run`, `outputs`, `world`, `published`, `replies`, `stream`, `others` and these "
+        "functions:",
         "",
         "| | |",
         "| --- | --- |",

@@ -342,8 +342,9 @@ class PlayedWorld(CaseWorld):
         for finding in findings:
             if finding.rule == MISSING_RUN:
                 raise UsageError(finding.text, hint=self._supply_hint(finding.subject))
-            if finding.rule == DEADLOCK:
-                raise GraftError(finding.text, hint=finding.hint)
+            # A bug in another run's function would show in nothing else, if the main run has already finished.
+            if finding.rule == DEADLOCK or (finding.rule == "replay" and self.others.runs):
+                raise GraftError(finding.text, hint=finding.hint or None)
         for run in () if allow_failed_runs else self.others.unawaited_failures():
             hint = "if the test expects that, pass allow_failed_runs=True"
             raise GraftError(self.others.unawaited_failure(run).text, hint=hint) from self.exception(run)

@@ -27,7 +27,6 @@ from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.faults import DOWN, FaultTarget, find_victim, restart
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.process import FlowProcess
-from graft.sim.flow.runs import display_run
 from graft.sim.network import both_ways
 from graft.sim.rng import SplitMix
 
@@ -194,16 +193,27 @@ class RegionFaults:
         for process in running:
             cluster.restart(process.id)
         for run in undecided:
-            # The simulated senders repeat their lost signals in order.
-            self._world.log(f"an operator chooses the old idempotency keys for `{display_run(run.id)}`")
-            cluster.submit(ChooseKeys(run.no, OLD_KEYS), lambda applied: None)
+            self._choose_keys(run)
         for run in paused:
             self._review(run)
+
+    def run_started(self, run: Run) -> None:
+        """Clear a run that a flow has started, which is suspect if its starter is."""
+        if run.key_choice is not None:
+            self._choose_keys(run)
+        if run.pause_note == MAY_BE_UNDONE:
+            self._review(run)
+
+    def _choose_keys(self, run: Run) -> None:
+        # The simulated senders repeat their lost signals in order.
+        self._world.log(f"an operator chooses the old idempotency keys for `{self._cluster.labels.run(run.id)}`")
+        self._cluster.submit(ChooseKeys(run.no, OLD_KEYS), lambda applied: None)
 
     def _review(self, run: Run) -> None:
         """Resume a run that the failover paused, or cancel it if the old primary has undone any of its steps."""
         is_undone = any(effect.undoes and effect.run == run.id for effect in self._world.steps.effects.all)
-        self._world.log(f"an operator {'cancels' if is_undone else 'resumes'} the paused `{display_run(run.id)}`")
+        label = self._cluster.labels.run(run.id)
+        self._world.log(f"an operator {'cancels' if is_undone else 'resumes'} the paused `{label}`")
         self._cluster.submit(CancelRun(run.no, NONE, NONE) if is_undone else UnpauseRun(run.no), lambda applied: None)
 
     def _most_complete(self, members: list[str]) -> FlowProcess:

@@ -600,6 +600,8 @@ class FlowWorld:
     def other_run_started(self, run: SimulatedRun, record: Run) -> None:
         starter = f" by `{self.cluster.labels.run(record.starter)}`" if record.starter else ""
         self.log(f"{self.others.describe(record.id)} is started{starter}")
+        if record.starter:
+            self._regions.run_started(record)
 
     def _note_call(self, process: FlowMember, key: StepKey, path: str, status: str) -> None:
         """Record the source line of a step that an async flow has called, and trace it if it is a timer."""
@@ -884,17 +886,24 @@ class FlowWorld:
     def _finish(self) -> None:
         """End the simulation with its final checks. Other runs may still be waiting."""
         self.is_finished = True
-        # Messages may arrive in any order, so a failure that their order causes is not excused.
-        is_fault_free = set(self.injected) <= {REORDERED} and not self.trial.fails_on_purpose
+        self._check_others()
+        self.checker.check_final(self.runs, is_fault_free=self._is_fault_free, is_reordered=REORDERED in self.injected)
+
+    @property
+    def _is_fault_free(self) -> bool:
+        # Messages may arrive in any order, so that is no excuse for a failure.
+        return set(self.injected) <= {REORDERED} and not self.trial.fails_on_purpose
+
+    def _check_others(self) -> None:
+        """Check the other runs that have finished, once no flow is going to await them."""
         for run in self.others.runs.values():
             if run.is_finished and run.status != "succeeded":
                 self.checker.check_compensation(run.start.id)
         for run in self.others.unawaited_failures():
-            if is_fault_free:
+            if self._is_fault_free:
                 self.checker.add(self.others.unawaited_failure(run))
             else:
                 self.symptoms.add(Symptom("unawaited", run.flow))
-        self.checker.check_final(self.runs, is_fault_free=is_fault_free, is_reordered=REORDERED in self.injected)
 
     def _advance_others(self, idle_us: int | None) -> bool:
         """Deal with an idle period of cooperating runs. Return False if that is left to the usual rules."""
@@ -999,6 +1008,7 @@ class FlowWorld:
 
     def _stop_waiting(self, reason: str, *, is_limit: bool = False) -> None:
         """End the simulation of an idle run. For an async flow, it is normal to wait indefinitely."""
+        self._check_others()
         is_blocked = any(True for run in self.all_runs for _ in self.operators.diagnose(run.no))
         if self.steps.functions is not None and not is_blocked and (is_limit or self._awaits_answer()):
             self._abandon(reason)
@@ -1050,7 +1060,7 @@ class FlowWorld:
         coverage.merge(self._call_coverage())
         coverage.gaps.update(self.scenario.mocked, self.trial.mocked, self.scenario.unchecked)
         coverage.mocked.update(self._mocked_by_default())
-        coverage.gaps.update(self.others.gaps())
+        coverage.gaps.update(self.others.gaps(is_abandoned=self.is_abandoned))
         for finding in self.others.missing_findings():
             # It comes first, since it is the likely cause of the others.
             self.checker.findings = {finding.key: evolve(finding, line=len(self.trace))} | self.checker.findings

@@ -160,14 +160,18 @@ class Coordinator:
             if (self._simulation.deployed if missing.is_flow else self._simulation.others) is None:
                 yield Finding(MISSING_RUN, missing.name, text, _supply_hint(missing))
 
-    def gaps(self) -> Iterator[Gap]:
+    def gaps(self, *, is_abandoned: bool) -> Iterator[Gap]:
+        # A flow that was stopped early might still have awaited them.
+        for run in self.unawaited_failures() if is_abandoned else ():
+            text = f"a run of `{run.flow}` had failed, and no run had awaited it when the simulation stopped"
+            yield Gap("run", run.flow, text, self.unawaited_failure(run).hint)
         for missing, text in self._missing():
             yield Gap("run", missing.name, text, _supply_hint(missing))
         for mailbox, name in self.deferred.items():
             if not (self.signals.is_internal(mailbox) or self.signals.invented[mailbox]):
                 noun = "request" if mailbox.signal.startswith(REQUEST_PREFIX) else "signal"
                 text = f"nothing has sent the {noun} `{mailbox.signal.removeprefix(REQUEST_PREFIX)}`"
-                yield Gap("signal", name, text, f"if it comes from outside, give it a mock: {mock_table(name)}")
+                yield Gap("signal", name, text, f'if it comes from outside, set {mock_table(name)} latency = "1s"')
 
 
 def _supply_hint(missing: Missing) -> str:
