@@ -100,11 +100,9 @@ class RelatedRuns:
         is_in_tree.update(dict.fromkeys(chain, descends))
         return descends
 
-    async def awaited(self, view: RunView) -> AsyncGenerator[RunView, None]:
+    def awaited(self, view: RunView) -> AsyncGenerator[RunView, None]:
         """Yield the runs that a run waits for, directly or through others, nearest first. Some may have just ended."""
-        async with aclosing(self._with_awaited(awaited_ids(view), {view.run_id})) as others:
-            async for other in others:
-                yield other
+        return self._with_awaited(awaited_ids(view), {view.run_id})
 
     async def _with_awaited(self, run_ids: Iterable[str], visited: set[str]) -> AsyncGenerator[RunView, None]:
         pending = deque(run_ids)
@@ -130,7 +128,7 @@ class RelatedRuns:
         async with aclosing(self.awaited(view)) as others:
             async for other in others:
                 involved.append(other)
-                yield other
+                yield other  # noqa: ASYNC119 - the caller closes this generator
         receivers = list(filter(_awaits_signal, involved))
         if not receivers:
             return
@@ -147,7 +145,7 @@ class RelatedRuns:
         visited = {run.run_id for run in involved}
         async with aclosing(self._with_awaited((run.run_id for run in senders), visited)) as others:
             async for other in others:
-                yield other
+                yield other  # noqa: ASYNC119 - the caller closes this generator
 
 
 async def resume_interrupted(service: Service, run_id: str) -> bool:
