@@ -4,7 +4,6 @@ import asyncio
 import random
 
 import pytest
-import trio
 
 import graft
 from graft import flow, signal
@@ -12,6 +11,7 @@ from graft.engine.commands import CallPeer
 from graft.engine.driver import host
 from graft.engine.driver.orders import ProposeCommand
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
+from tests.support.waiting import pause
 
 SENDERS = 3
 ITEMS = 4
@@ -59,7 +59,7 @@ async def test_each_message_arrives_once_and_in_order_and_no_wait_is_missed(loca
     delayed = []
 
     async def propose_later(member, order, seconds):
-        await trio.sleep(seconds)
+        await pause(seconds)
         propose(member, order)
 
     def propose_badly(member, order):

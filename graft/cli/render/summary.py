@@ -149,7 +149,7 @@ def _other_run_commands(view: RunView, flags: str) -> Iterator[tuple[str, str]]:
     calls = [step for step in walk_steps(view.steps) if step.other_run not in ("", view.run_id)]
     if calls:
         step = next((step for step in calls if step.status in BAD), calls[-1])
-        yield f"graft logs {step.other_run}{flags}", f"show the output of the run of {step.path}"
+        yield f"graft logs {step.other_run}{flags}", f"show the output of the run that {step.path} called"
 
 
 def print_blockers(views: Sequence[RunView], *, flags: str, persistent: bool) -> None:
