@@ -307,7 +307,7 @@ class Run(Generic[R]):
         """Run `step` again, or by default the steps that did not succeed.
 
         Args:
-            force: Retry an async flow without `step` although its cleanup may have reversed a step that is kept.
+            force: Retry an async flow although its cleanup may have reversed a step that is kept.
 
         Raises:
             RunConflict: If there is nothing to retry, or the retry needs `step` or `force`.

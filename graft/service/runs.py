@@ -337,8 +337,8 @@ class Runs(RunReader):
         check_move_approvals(host, run, by, roles)
         if run.status in FINAL:
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
-        if path is None and not force:
-            self._check_cleanup(run)
+        if not force:
+            self._check_cleanup(run, path)
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
         command = RetryRun(run.no, key[1], key[2], run.generation, description, **host.stamp())
         if run.status in FINAL:
@@ -346,11 +346,11 @@ class Runs(RunReader):
         rejection = (await host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, self._run(run_id).generation > run.generation)
 
-    def _check_cleanup(self, run: Run) -> None:
+    def _check_cleanup(self, run: Run, path: str | None) -> None:
         from graft.service.queries.inspection.retries import check_cleanup
         from graft.service.queries.inspection.states import RunState
 
-        check_cleanup(RunState(self._view, self._values, run))
+        check_cleanup(RunState(self._view, self._values, run), path or "")
 
     def _undo_inputs(self, run: Run) -> bytes:
         is_supported = self._host.driver.version >= SAFE_REUSE_SINCE
@@ -393,8 +393,8 @@ class Runs(RunReader):
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
             check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)
-        if path is None and not force:
-            self._check_cleanup(run)
+        if not force:
+            self._check_cleanup(run, path)
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED, code=ErrorCode.DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)

@@ -642,3 +642,30 @@ async def test_a_restart_reopens_a_closed_signal(local):
     await until(lambda: "reopened" in probe.calls)
     await local.runs.signal("r", "item", "accepted")
     assert await local.result() == "accepted"
+
+
+@flow
+async def lock() -> None:
+    async for request in graft.requests("acquire"):
+        await request.reply()
+        await signal("release")
+
+
+@flow
+async def fail_with_lock() -> None:
+    holder = await graft.astart(lock, id="lock")
+    await holder.request("acquire")
+    try:
+        await decline("locked")
+    finally:
+        await holder.signal("release")
+
+
+@pytest.mark.parametrize("path", [None, "request_acquire"])
+async def test_a_retry_does_not_continue_without_a_lock_that_the_cleanup_has_released(local, path):
+    await local.fail(fail_with_lock)
+    with pytest.raises(RunConflict, match=r"cleanup \(signal_release\).*request_acquire") as raised:
+        await local.runs.retry("r", path)
+    assert "--from" not in raised.value.hint
+    await local.runs.retry("r", path, force=True)
+    assert local.view().generation == 2

@@ -7,8 +7,11 @@ The *cleanup* of an async flow is what it called while its failure was unwinding
 the retry keeps, as `release` reverses `acquire`, and the failed step would then run again without its lock. Nothing
 tells which step, if any. So the retry is refused, unless the user names a step to rerun from or forces it.
 
-So is a retry that keeps a step which follows a call of `graft.uuid4` or `graft.random` after the failure. The flow may
-now draw a number that it has skipped, and every later number would then go to another item than before.
+A call that has acted on another run is never repeated, so naming a step does not help if the cleanup may have reversed
+that. Such a retry must be forced.
+
+So must a retry that keeps a step which follows a call of `graft.uuid4` or `graft.random` after the failure. The flow
+may now draw a number that it has skipped, and every later number would then go to another item than before.
 """
 
 from __future__ import annotations
@@ -31,17 +34,25 @@ from graft.statuses import BAD, FINAL, REOPENED
 PAST_CLEANUP: Final = (
     "rerun from the step that it reversed (--from NODE), or force the retry if it reversed none (--force)"
 )
+PAST_MESSAGES: Final = "start a new run instead, or force the retry if the cleanup reversed none of them (--force)"
 PAST_RANDOM_NUMBERS: Final = (
     "force the retry (--force) only if the failure made the flow skip no call of `graft.uuid4` or `graft.random`; "
     "otherwise, finish the failed work in a new run"
 )
 
 
-def check_cleanup(state: RunState) -> None:
-    """Raise RunConflict if a plain retry of a run would continue past a cleanup, or shift random numbers."""
+def check_cleanup(state: RunState, path: str) -> None:
+    """Raise RunConflict if a retry would continue past a cleanup, or shift random numbers. See `retry_effect`."""
     run = state.run
-    has_async_flow = any(scope.history is not None for scope in state.view.scopes_of(run.no))
-    if run.status in BAD and has_async_flow and (effect := retry_effect(state, "")).refusal:
+    if run.status not in FINAL or not any(scope.history is not None for scope in state.view.scopes_of(run.no)):
+        return
+    is_plain = run.status in BAD and not path
+    if not is_plain and not any(map(_has_acted_on_peer, state.view.steps_of(run.no))):
+        return
+    # An upgrade may name a step that has not started.
+    is_known = bool(path) and state.values.paths.find(run.no, path) is not None
+    effect = retry_effect(state, path if is_known else "")
+    if effect.refusal and (is_plain or effect.remedy == PAST_MESSAGES):
         raise RunConflict(f"run {run.id} cannot be retried as it is: {effect.refusal}", hint=effect.remedy)
 
 
@@ -63,12 +74,15 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
     started = {key_of(step) for step in before if _has_started_work(copy, step)}
     ancestry = {scope.no: _ancestry(copy, scope) for scope in copy.scopes_of_run(run.no)}
     failed = {scope.no for scope in copy.scopes_of_run(run.no) if scope.history and scope.history.failed_at}
+    acted = [step for step in copy.steps_of_run(run.no) if _has_acted_on_peer(step)]
     cleanups = next_generation(copy, copy.runs[run.no], REOPENED, start and start[1:])
-    cleanups = [step for step in cleanups if key_of(step) in started and not path]
+    cleanups = [step for step in cleanups if key_of(step) in started]
     cleaned = {step.scope for step in cleanups}
     around = {no for scope in cleaned for no in ancestry[scope] if copy.scopes[run.no, no].kind != "map"}
     rerun, reopened, kept_later, exposed = list[str](), list[str](), list[str](), list[Step]()
     drawn = list[Step]()
+    related = {no for no, scopes in ancestry.items() if no in around or not cleaned.isdisjoint(scopes)}
+    sent = [step for step in acted if step.scope in related and step not in cleanups]
     for step in before:
         if step.deleted or step.earlier or step.status not in FINAL:
             is_reopened = step.status in ("running", "cancelling") and not step.deleted
@@ -79,11 +93,19 @@ def retry_effect(state: RunState, path: str) -> RetryEffect:
             kept_later.append(paths.path(*key_of(step)))
             if copy.journal_of(scope).calls[step.ordinal].call.drew_at > scope.history.seen:
                 drawn.append(step)
-        is_related = step.scope in around or not cleaned.isdisjoint(ancestry[step.scope])
-        if is_related and scope.status != "ended" and step.status == "succeeded" and key_of(step) in started:
+        if step.scope in related and scope.status != "ended" and step.status == "succeeded" and key_of(step) in started:
             exposed.append(step)
     unknown = [step for step in cleanups if step.scope in failed and _is_unmarked_success(copy, step)]
-    refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
+    if sent:
+        refusal = (
+            f"its cleanup ({_names(paths, cleanups)}) may have reversed a call to another run "
+            f"({_names(paths, sent)}), and a retry repeats none of those"
+        )
+        remedy = PAST_MESSAGES
+    elif path:
+        refusal, remedy = _refusal(paths, [], [], [], drawn)
+    else:
+        refusal, remedy = _refusal(paths, cleanups, exposed, unknown, drawn)
     return RetryEffect(tuple(rerun), tuple(reopened), tuple(kept_later), refusal, remedy)
 
 
@@ -91,20 +113,28 @@ def _refusal(
     paths: Paths, cleanups: list[Step], exposed: list[Step], unknown: list[Step], drawn: list[Step]
 ) -> tuple[str, str]:
     """Return `RetryEffect.refusal` and `remedy`. `exposed` has the kept steps that a cleanup may have reversed."""
-
-    def names(steps: list[Step]) -> str:
-        return join_names([paths.path(*key_of(step)) for step in sorted(steps, key=lambda step: step.started_wall)])
-
     if drawn:
-        problem = f"it drew random numbers after the failure, so those before {names(drawn)} may go to other steps"
+        problem = (
+            f"it drew random numbers after the failure, so those before {_names(paths, drawn)} may go to other steps"
+        )
         return problem, PAST_RANDOM_NUMBERS
     if exposed:
-        problem = f"its cleanup ({names(cleanups)}) may have reversed a step that is kept ({names(exposed)})"
+        problem = (
+            f"its cleanup ({_names(paths, cleanups)}) may have reversed a step that is kept ({_names(paths, exposed)})"
+        )
         return problem, PAST_CLEANUP
     if unknown:
         unmarked = "which an earlier release has not marked as cleanup or as other work"
-        return f"it would repeat {names(unknown)}, {unmarked}", PAST_CLEANUP
+        return f"it would repeat {_names(paths, unknown)}, {unmarked}", PAST_CLEANUP
     return "", ""
+
+
+def _names(paths: Paths, steps: list[Step]) -> str:
+    return join_names([paths.path(*key_of(step)) for step in sorted(steps, key=lambda step: step.started_wall)])
+
+
+def _has_acted_on_peer(step: Step) -> bool:
+    return step.peer is not None and step.peer.is_done
 
 
 def _is_unmarked_success(s: State, step: Step) -> bool:
@@ -113,9 +143,9 @@ def _is_unmarked_success(s: State, step: Step) -> bool:
 
 
 def _has_started_work(s: State, step: Step) -> bool:
-    """Return whether a step can have had an effect: it is a task that was attempted, or it opened a scope."""
+    """Return whether a step can have had an effect: it attempted a task, opened a scope or acted on a run."""
     was_attempted = step.attempt > 0 or step.status == "succeeded"
-    return step.child != NONE or (was_attempted and s.node_of(step).action.is_task)
+    return step.child != NONE or _has_acted_on_peer(step) or (was_attempted and s.node_of(step).action.is_task)
 
 
 def _ancestry(s: State, scope: Scope) -> list[int]:
