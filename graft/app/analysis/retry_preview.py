@@ -285,6 +285,8 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     if later:
         lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
         lines.append("    these followed the failure; to rerun them too, use --from with the step that failed")
+    if calls := _calls_of_other_runs(scopes):
+        lines.append(f"  with equal arguments, uses the same run and sends nothing again: {join_names(calls)}")
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
     if checked := [name for name in once if node_at(nodes, name).check is not None]:
         lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
@@ -295,6 +297,11 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     else:
         lines += _handlers_warning(view, scopes)
     return lines + _file_changed(view)
+
+
+def _calls_of_other_runs(scopes: Sequence[ReopenedScope]) -> list[str]:
+    """Return the paths of the steps that run again, although a retry does not undo their effect on another run."""
+    return [step.path for scope in scopes for step in scope.steps if step.other_run and step.path in scope.rerun]
 
 
 def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
@@ -474,6 +481,8 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
             f"These steps followed the failure, and keep their results if they are called again with equal arguments: "
             f"{join_names(effect.kept_later)}. To rerun them too, rerun from the step that failed."
         )
+    if calls := _calls_of_other_runs(scopes):
+        yield f"With equal arguments, these steps use the same run and send nothing again: {join_names(calls)}."
     reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
     if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
         yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."

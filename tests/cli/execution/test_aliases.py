@@ -97,3 +97,7 @@ def test_links_and_the_limit_on_descendants(graft, write, monkeypatch):
     assert [step["other_run"] for step in steps] == [None, "first", None, "first"]
     assert "`graft signal first go`" in graft("explain", "r").out
     assert "peer" not in graft("graph", "--run", "r").out + graft("show", "r/start_child").out
+
+    graft("cancel", "r")
+    preview = graft("retry", "r", "--from", "start_child", "--plan")
+    assert "uses the same run and sends nothing again: start_child" in preview.err

@@ -1,5 +1,5 @@
 import type { ComponentType } from "react";
-import { Link } from "react-router";
+import { Link, Navigate } from "react-router";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
 import { changesUrl } from "../flows/Versions";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
@@ -104,6 +104,8 @@ export function RunPage() {
   const run = query.data;
   const assessment = useAssessment(runId, run);
   const View = COMPONENTS[view];
+  // An alias may come to name a later run, so the page and its actions continue with the id.
+  if (run && runId.startsWith("@")) return <Navigate replace to={runUrl(run.run_id)} />;
   return (
     <div className="run-page">
       <AssessmentContext value={assessment}>
