@@ -256,8 +256,7 @@ class PoolDeclaration(NamedTuple):
     pool: str
     flow: str
     limit: int
-    count: int
-    per_ms: int
+    rate: tuple[int, int]  # `count` and `per_ms`, as in `Pool`
 
 
 class Run(Record):

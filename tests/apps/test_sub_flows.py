@@ -108,3 +108,23 @@ def test_the_flow_of_an_app_is_not_sent_by_value(tmp_path):
 
 def test_play_refuses_it_too():
     assert REFUSAL in str(play(plain, real=True).story)
+
+
+def test_runs_and_calls_of_an_apps_flow_share_its_concurrency_key():
+    app = graft.App("bank")
+
+    @app.flow(concurrency={"when_full": "reject"})
+    async def deposit() -> None:
+        await graft.signal("go")
+
+    @app.flow
+    async def payroll() -> str:
+        try:
+            await deposit()
+        except graft.Rejected as error:
+            return error.title
+        return "not rejected"
+
+    with app.testing():
+        graft.start(deposit, id="holder")
+        assert graft.run(payroll).startswith("run holder has the key")

@@ -23,7 +23,7 @@ from graft.statuses import FINAL
 def declared(graph: PlanGraph) -> list[PoolDeclaration]:
     """Return the shared pools of a plan and its sub-flows."""
     return [
-        PoolDeclaration(pool_name(block.path[0], pool.name), block.path[0], pool.limit, pool.count, pool.per_ms)
+        PoolDeclaration(pool_name(block.path[0], pool.name), block.path[0], pool.limit, (pool.count, pool.per_ms))
         for block in graph.blocks
         for pool in block.block.resources
         if pool.is_shared
@@ -68,6 +68,6 @@ def _update_pools(s: State, run: Run) -> None:
 def strictest(name: str, declarations: list[PoolDeclaration]) -> DeclaredPool:
     """Return a pool with the lowest limit and the slowest rate among its declarations."""
     limit = min((declaration.limit for declaration in declarations if declaration.limit), default=0)
-    rates = sorted((declaration.count, declaration.per_ms) for declaration in declarations if declaration.count)
+    rates = sorted(declaration.rate for declaration in declarations if any(declaration.rate))
     count, per_ms = min(rates, key=lambda rate: Fraction(*rate), default=(0, 0))
     return DeclaredPool(name, limit, count, per_ms)

@@ -6,7 +6,6 @@ Clients classify reasons by the prefixes "waits for pool" and "waits for its tur
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
 from typing import Final
 
 from graft.api.resources import ResourceView
@@ -83,9 +82,9 @@ class WaitInspector:
         s = self.engine.state
         own = [declaration for declaration in s.run_of(step).shared_pools if declaration.pool == pool.name]
         notes = []
-        for label, value_of in (("limit", attrgetter("limit")), ("rate", attrgetter("count", "per_ms"))):
-            if any(value_of(declaration) != value_of(pool) for declaration in own):
-                source = next(other for other in s.pool_declarations.of(pool.name) if value_of(other) == value_of(pool))
+        for label, value in (("limit", pool.limit), ("rate", (pool.count, pool.per_ms))):
+            if any(getattr(declaration, label) != value for declaration in own):
+                source = next(other for other in s.pool_declarations.of(pool.name) if getattr(other, label) == value)
                 run = s.runs[min(s.pool_declarations.runs[pool.name][source])]
                 notes.append(f"; the {label} is that of the flow {source.flow} in run {run.id}")
         return "".join(notes)
