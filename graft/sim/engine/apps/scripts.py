@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from graft.engine.journal import Journal
 from graft.engine.records import digest
-from graft.plan import Block, ErrorRecord, Node, Plan, encode
+from graft.plan import Block, Concurrency, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.calls import EVENTS, FUNCTION_NAME, Activation, Call, NewCall
-from graft.sim.engine.plans import POOLS, draw_calls, draw_flow_calls
+from graft.sim.engine.plans import COMPUTED, POOLS, draw_calls, draw_flow_calls
 from graft.sim.rng import SplitMix
 from graft.statuses import SUSPENDED
 
@@ -60,7 +60,11 @@ def draw_script(rng: SplitMix) -> tuple[Stage, ...]:
 def as_async(plan: Plan) -> Plan:
     """Replace the steps of a plan with a function, and keep its hooks, timeout and concurrency."""
     function = Node(FUNCTION_NAME, PythonAction("m:flow", role="flow"))
-    return evolve(plan, blocks=(evolve(plan.root, nodes=(function,), finals=(), state=()),))
+    root = evolve(plan.root, nodes=(function,), finals=(), state=())
+    if root.concurrency is None and len(plan.root.nodes) % 2:
+        # Few plans have a key, so their runs would rarely compete with calls for one.
+        root = evolve(root, concurrency=Concurrency(COMPUTED))
+    return evolve(plan, blocks=(root,))
 
 
 def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succeeded: Callable[[int], bool]) -> Report:
