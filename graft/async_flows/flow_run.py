@@ -158,8 +158,8 @@ class FlowRun:
             if error is None or task.is_retrieved or task is self._main or isinstance(task.get_coro(), Step):
                 continue
             self._failed_tasks.append(task)
-            if self._loop.is_live:
-                exception = traceback.format_exception_only(error)[0].strip()[:MAX_EXCEPTION_TEXT]
+            if self._loop.is_live and not task.is_gathered:
+                exception = traceback.format_exception_only(error)[0].strip().partition("\n")[0][:MAX_EXCEPTION_TEXT]
                 location = raising_line(error) or task.line
                 problem = f"the task that was created at {task.line} has failed at {location}, and nothing awaits it"
                 advice = "run it in a nursery, so that the flow sees its failure"

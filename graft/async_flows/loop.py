@@ -97,6 +97,9 @@ class Task(asyncio.Task[Any]):
         # Something has awaited it or read its result. A failure without this has gone unseen, which gets a warning.
         self.is_retrieved = False
 
+        # It was passed to `asyncio.gather`, which may read its exception only once its siblings have ended.
+        self.is_gathered = False
+
         # The next three are only for drawing the run's graph. `frontier` is the ordered set of the ordinals of the
         # calls that its next call follows. It starts as `inherited`, its parent's. `nursery` is as in `Call.nursery`.
         self.inherited: tuple[int, ...] = ()
@@ -155,6 +158,7 @@ class Task(asyncio.Task[Any]):
 
     def add_done_callback(self, fn: Callable[[Self], object], /, **options: Any) -> None:
         self.is_observed = True
+        self.is_gathered |= sys._getframe(1).f_code is asyncio.gather.__code__
         super().add_done_callback(fn, **options)
 
     def __await__(self) -> Generator[Any, None, Any]:

@@ -209,6 +209,20 @@ async def test_a_background_task_that_fails_is_shown_until_it_is_awaited(local, 
     assert f"has failed at test_scheduling.py:{line}, and nothing awaits it: ZeroDivisionError: " in warning
 
 
+@flow
+async def gatherer() -> list[str]:
+    async def divide(seconds):
+        await asyncio.sleep(seconds)
+        return 1 / (seconds - 1)
+
+    return [type(result).__name__ for result in await asyncio.gather(divide(1), divide(2), return_exceptions=True)]
+
+
+async def test_a_failure_that_gather_will_return_gets_no_warning(local, warnings):
+    assert await local.run(gatherer) == ["ZeroDivisionError", "float"]
+    assert warnings == []
+
+
 async def test_a_failure_that_was_never_awaited_is_in_the_summary(local):
     await local.start(splitter)
     await local.runs.signal("r", "share", 0)

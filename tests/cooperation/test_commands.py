@@ -22,7 +22,6 @@ def test_resuming_a_killed_starter_resumes_every_generation_with_its_code_and_di
     out, err = run(project, "resume", "--data", str(project.data), cwd=project.directory.parent)
     assert json.loads(out) == SEEN
     assert "resume top (top)" in err
-    assert "graft logs middle" in err
     assert "output of leaf" in run(project, "logs", "leaf")[0]
 
 

@@ -31,6 +31,7 @@ from graft.cli.render.terminal import Paint, is_terminal, note, out_value, suppo
 from graft.engine.driver.state.reasons import display_reason, display_title
 from graft.errors import GraftError
 from graft.formatting import join_names, truncate
+from graft.plan import peers
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, sending_command
 from graft.plan.tags import displayed
@@ -131,7 +132,7 @@ def print_summary(
     if hidden > 0:
         note(paint(f"\n… {hidden} more error{'s' * (hidden != 1)}", "dim"))
     if persistent:
-        _print_commands([*next_commands(view, code, flags), *_other_run_commands(view, flags)], paint)
+        _print_commands([*_other_run_commands(view, flags), *next_commands(view, code, flags)], paint)
     if view.outputs:
         out_value(formatting.pretty_json(displayed(view.outputs)))
 
@@ -145,11 +146,14 @@ def _print_commands(hints: Sequence[tuple[str, str]], paint: Paint) -> None:
 
 
 def _other_run_commands(view: RunView, flags: str) -> Iterator[tuple[str, str]]:
-    """Suggest the log of another run that the flow has used, preferably one whose call has failed."""
-    calls = [step for step in walk_steps(view.steps) if step.other_run not in ("", view.run_id)]
-    if calls:
-        step = next((step for step in calls if step.status in BAD), calls[-1])
-        yield f"graft logs {step.other_run}{flags}", f"show the output of the run that {step.path} called"
+    """Suggest how to see and repair another run whose failure has reached an unsuccessful run."""
+    if view.status not in BAD:
+        return
+    for step in walk_steps(view.steps):
+        if step.error is not None and step.error.type == peers.FAILED:
+            yield f"graft logs {step.other_run}{flags}", "show the output of the other run that failed"
+            yield f"graft retry {step.other_run}{flags}", "retry that run, before this one"
+            return
 
 
 def print_blockers(views: Sequence[RunView], *, flags: str, persistent: bool) -> None:
