@@ -197,7 +197,9 @@ def test_the_seed_varies_the_order_of_messages_reproducibly():
     assert play(flows.race, seed=orders.index(["b", "a"])).result() == ["b", "a"]
 
 
-@pytest.mark.parametrize("name", ["deadlocks", "leaves_a_deadlock", "deadlocks_beside_a_heartbeat"])
+@pytest.mark.parametrize(
+    "name", ["deadlocks", "leaves_a_deadlock", pytest.param("deadlocks_beside_a_heartbeat", marks=pytest.mark.release)]
+)
 def test_a_cycle_of_waits_is_an_error_with_its_lines(name):
     with pytest.raises(GraftError, match="wait for each other forever") as raised:
         play(getattr(flows, name))

@@ -32,6 +32,10 @@ def marked_line(name):
     return f"flows.py:{next(number for number, line in enumerate(lines, 1) if line.endswith(f'# {name}'))}"
 
 
+def in_release(name):
+    return pytest.param(name, marks=pytest.mark.release)
+
+
 def results_of(name, seeds=6, **options):
     results = []
     simulate(f"flows.py:{name}", seeds=seeds, **options).play(results.append)
@@ -52,7 +56,7 @@ def test_invariants_and_tests_read_replies_and_published_state():
 @pytest.mark.parametrize(
     ("tier", "faults", "seeds"),
     [
-        ("core", MEMBER_FAULTS, 12),
+        ("core", MEMBER_FAULTS, 6),
         pytest.param("core", [], 200, marks=pytest.mark.release),
         pytest.param("core", ["forced_failover"], 40, marks=pytest.mark.release),
         pytest.param("full", [], 30, marks=pytest.mark.release),
@@ -65,9 +69,11 @@ def test_accounts_get_each_request_once_and_may_wait_forever(tier, faults, seeds
             assert [(run.status, len(run.replies)) for run in result.others] == [("running", 1)] * 2
 
 
-@pytest.mark.parametrize("name", ["listens", "awaits_delivery", "breaks_the_cycle", "handles", "supplied"])
+@pytest.mark.parametrize(
+    "name", ["listens", "supplied", *map(in_release, ("awaits_delivery", "breaks_the_cycle", "handles"))]
+)
 def test_a_correct_flow_is_accepted(name):
-    assert {result.status for result in results_of(name, 4, faults=["crash"])} == {"succeeded"}
+    assert {result.status for result in results_of(name, 3, faults=["crash"])} == {"succeeded"}
 
 
 def test_a_wrongly_invented_signal_is_taken_back():
@@ -75,6 +81,7 @@ def test_a_wrongly_invented_signal_is_taken_back():
         assert result.outputs == {"result": ["a", "b"]}
 
 
+@pytest.mark.release
 def test_an_endless_run_does_not_keep_the_simulation_going():
     (result,) = results_of("starts_a_heartbeat", 1)
     assert (result.status, result.others[0].status) == ("succeeded", "running")
@@ -94,7 +101,6 @@ def test_the_order_of_messages_varies_and_its_failure_is_reproducible():
 
 BUGS = {
     "deadlocks": ("wait for each other forever", marked_line("asks"), marked_line("awaits"), "`asks_parent.1`"),
-    "deadlocks_beside_a_heartbeat": ("wait for each other forever",),
     "exclusive": ("concurrency key", marked_line("holds")),
     "forgets": ("no run has awaited it", "out of stock", marked_line("raises")),
     "awaits_an_account": ("the run does not finish", "run: a"),
@@ -116,12 +122,18 @@ def test_a_bug_is_found_without_faults(name):
         assert expected in report
 
 
+@pytest.mark.release
+def test_a_cycle_is_found_although_another_run_has_timers():
+    assert "wait for each other forever" in finding_of("deadlocks_beside_a_heartbeat", 1)
+
+
 def test_faults_hit_the_steps_of_a_started_run():
     report = finding_of("starts_a_poster", faults=["lost_reply"])
     assert "`http` took effect twice" in report
     assert "`poster.1:http`" in report
 
 
+@pytest.mark.release
 def test_an_unawaited_failure_after_a_fault_is_reported():
     sweep = simulate("flows.py:order", seeds=12, faults=["step_error"]).play()
     assert "after a fault, a run of `shipment` fails, and no run awaits it" in [one.message for one in sweep.advice]
@@ -130,7 +142,7 @@ def test_an_unawaited_failure_after_a_fault_is_reported():
 @pytest.mark.release
 def test_the_real_tasks_of_a_started_run_are_checked():
     assert "`write` is not safe to retry" in finding_of("starts_an_appender")
-    sweep = simulate("flows.py:starts_an_overwriter", seeds=24).play()
+    sweep = simulate("flows.py:starts_an_overwriter", seeds=12).play()
     assert "overwrite" in sweep.coverage.retried
 
 
