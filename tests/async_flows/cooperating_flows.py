@@ -164,6 +164,17 @@ async def exclusive(depth: int = 0) -> None:
         await graft.arun(exclusive, {"depth": 1})  # holds
 
 
+@flow(concurrency={"limit": 1})
+async def locked(is_outer: bool) -> None:
+    if is_outer:
+        await graft.arun(calls_locked, {"is_outer": False})
+
+
+@flow
+async def calls_locked(is_outer: bool = True) -> None:
+    await locked(is_outer)  # queues
+
+
 @flow
 async def broken() -> None:
     raise ValueError("out of stock")  # raises

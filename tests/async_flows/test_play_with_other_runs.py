@@ -211,6 +211,8 @@ def test_a_cycle_includes_concurrency_keys():
     with pytest.raises(GraftError, match="concurrency key") as raised:
         play(flows.exclusive)
     assert marked_line("holds") in str(raised.value)
+    with pytest.raises(GraftError, match=f"{marked_line('queues')} for the concurrency key `locked`, held by `run`"):
+        play(flows.calls_locked)
 
 
 def test_a_timer_breaks_a_cycle():

@@ -70,7 +70,7 @@ def test_accounts_get_each_request_once_and_may_wait_forever(tier, faults, seeds
 
 
 @pytest.mark.parametrize(
-    "name", ["listens", "supplied", *map(in_release, ("awaits_delivery", "breaks_the_cycle", "handles"))]
+    "name", ["listens", *map(in_release, ("supplied", "awaits_delivery", "breaks_the_cycle", "handles"))]
 )
 def test_a_correct_flow_is_accepted(name):
     assert {result.status for result in results_of(name, 3, faults=["crash"])} == {"succeeded"}
@@ -88,6 +88,7 @@ def test_an_endless_run_does_not_keep_the_simulation_going():
     assert not result.coverage.gaps
 
 
+@pytest.mark.slow
 def test_the_order_of_messages_varies_and_its_failure_is_reproducible():
     report = finding_of("assumes_order", faults=NO_FAULTS)
     assert "b came first" in report

@@ -26,7 +26,7 @@ from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.state.answers import form_answer
 from graft.engine.records import NONE
 from graft.engine.retries import delay_ms
-from graft.errors import AbsentValue, ExpressionError, GraftError, UsageError
+from graft.errors import AbsentValue, ExpressionError, GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, Node, Plan
 from graft.plan.actions import WaitAction, evaluated_fields
@@ -384,10 +384,6 @@ class _ReplayWorld(FlowWorld):
     def _on_report(self, process: FlowMember, report: Happened) -> None:
         if self.view is not None:
             return
-        if self.others.is_active:
-            # The other runs would be simulated afresh, so their answers would not be the recorded ones.
-            hint = "see what happened with `graft show`, or test the flow with `graft.testing.play`"
-            raise UsageError("a run that calls other runs cannot be replayed beyond its first such call", hint=hint)
         super()._on_report(process, report)
         orchestrator = process.orchestrator
         if orchestrator.values.run(report.run).caller:
