@@ -39,9 +39,12 @@ def counts(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("tier", "faults", "seeds"),
     [
-        pytest.param("core", ["crash"], 4, id="short", marks=pytest.mark.slow),
-        pytest.param("core", CORE_FAULTS, 300, id="core", marks=pytest.mark.release),
-        pytest.param("full", [*CORE_FAULTS, "new_leader", "restart"], 30, id="full", marks=pytest.mark.release),
+        pytest.param("core", ["crash"], range(4), id="short", marks=pytest.mark.slow),
+        *(
+            pytest.param("core", CORE_FAULTS, range(first, first + 100), id=f"from{first}", marks=pytest.mark.release)
+            for first in (0, 100, 200)
+        ),
+        pytest.param("full", [*CORE_FAULTS, "new_leader", "restart"], range(30), id="full", marks=pytest.mark.release),
     ],
 )
 def test_money_is_conserved_and_each_transfer_applies_once(counts, tier, faults, seeds):
@@ -55,6 +58,6 @@ def test_money_is_conserved_and_each_transfer_applies_once(counts, tier, faults,
 
     sweep = simulate("bank.py:bank", seeds=seeds, tier=tier, faults=faults, members=3, unattended=True).play(audit)
     print(dict(counts), dict(sweep.fired))
-    assert sweep.seeds == seeds
+    assert sweep.seeds == len(seeds)
     assert set(sweep.fired) >= set(faults)
     assert set(+counts) == {"leaders that found transfers", "transfers", "rejections", "restarts"}
