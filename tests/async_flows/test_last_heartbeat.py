@@ -15,7 +15,7 @@ from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.test_interaction import allow_secret_params
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 # ruff: noqa: F811
 
@@ -91,7 +91,7 @@ async def test_map_items_that_start_together_get_their_own_values(local):
     await local.runs.pause("r")
     probe.open("fail")
     await until(lambda: "running" not in [local.statuses()[f"every_item_fails[{item}]"] for item in range(4)])
-    await trio.sleep(1)
+    await pause(1)
     await local.runs.resume("r")
     assert await local.result() == [0, 1, 2, 3]
 
