@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -128,29 +128,56 @@ async def attach_to_run(
                 verbosity=verbosity,
                 others=others,
             )
-        blockers = others.blockers if code in (exit_codes.WAITING, exit_codes.UNCERTAIN) else []
-        own_code = code
-        if any(exit_code(blocker) == exit_codes.UNCERTAIN for blocker in blockers):
-            code = exit_codes.UNCERTAIN
-        tails = {} if as_json or code == exit_codes.INTERRUPTED else await fetch_log_tails(engine, final, verbosity)
-        try:
-            if as_json:
-                out_json(result_record(final, code))
-                print_blockers(blockers, flags=flags, persistent=persistent)
-            elif code == exit_codes.INTERRUPTED:
-                note(detached_text(engine, run_id, flags, persistent=persistent))
-                interrupts.exit_text = ""  # a forced exit must not repeat it
-            else:
-                print_summary(final, own_code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
-                print_blockers(blockers, flags=flags, persistent=persistent)
-            if engine.is_remote and code != exit_codes.INTERRUPTED:  # An owner reports them when it exits.
-                await _mention_started_runs(engine, final)
-            flush()
-        except BrokenPipeError:  # still return the run's exit code
-            silence_broken_pipes()
+        code = await _report(
+            engine,
+            final,
+            code,
+            others.blockers,
+            interrupts,
+            as_json=as_json,
+            flags=flags,
+            persistent=persistent,
+            verbosity=verbosity,
+        )
         if engine.is_remote and final.plan.hooks and code != exit_codes.INTERRUPTED:  # an owner waits before it exits
             await wait_for_remote_hooks(engine, run_id, opened_at or 0, interrupts, note)
         return code
+
+
+async def _report(
+    engine: Service,
+    final: RunView,
+    code: int,
+    blockers: Sequence[RunView],
+    interrupts: Interrupts,
+    *,
+    as_json: bool,
+    flags: str,
+    persistent: bool,
+    verbosity: Verbosity,
+) -> int:
+    """Print how a followed run has ended or what holds it up, and return the command's exit code."""
+    blockers = blockers if code in (exit_codes.WAITING, exit_codes.UNCERTAIN) else []
+    own_code = code
+    if any(exit_code(blocker) == exit_codes.UNCERTAIN for blocker in blockers):
+        code = exit_codes.UNCERTAIN
+    tails = {} if as_json or code == exit_codes.INTERRUPTED else await fetch_log_tails(engine, final, verbosity)
+    try:
+        if as_json:
+            out_json(result_record(final, code))
+            print_blockers(blockers, flags=flags, persistent=persistent)
+        elif code == exit_codes.INTERRUPTED:
+            note(detached_text(engine, final.run_id, flags, persistent=persistent))
+            interrupts.exit_text = ""  # a forced exit must not repeat it
+        else:
+            print_summary(final, own_code, tails, flags=flags, persistent=persistent, verbosity=verbosity)
+            print_blockers(blockers, flags=flags, persistent=persistent)
+        if engine.is_remote and code != exit_codes.INTERRUPTED:  # An owner reports them when it exits.
+            await _mention_started_runs(engine, final)
+        flush()
+    except BrokenPipeError:  # still return the run's exit code
+        silence_broken_pipes()
+    return code
 
 
 async def _mention_started_runs(engine: Service, view: RunView) -> None:

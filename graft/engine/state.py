@@ -158,6 +158,7 @@ class State:
         self.steps: dict[StepKey, Step] = {}
         self.members: dict[str, Member] = {}
         self.plans: dict[str, PlanGraph] = {}  # plans of live runs, plus a cache
+        self.max_plans = MAX_PLANS  # threshold for evicting unused plans
         self.added: dict[int, dict[int, PlanGraph]] = {}  # by run and scope: plans that steps have added
         self.journals: dict[int, dict[int, Journal]] = {}  # by run and scope: those of async flows
         self.known_ids: dict[bytes, int] = {}  # cached rows of the `keys` table
@@ -213,8 +214,6 @@ class State:
         self._latest: dict[StepKey, int] = {}
         self._ids_before: list[tuple[bytes, int | None]] = []  # `known_ids` as they were before this section
         self._history: dict[int, list[HistoryEvent]] = {}
-
-        self.max_plans = MAX_PLANS  # threshold for evicting unused plans
 
         # Changes not yet written back
         self.dirty: dict[Record, None] = {}

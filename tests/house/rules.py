@@ -26,6 +26,7 @@ MAY_SLEEP = (
     "tests/bench/",
     "tests/chaos/",
     "tests/compatibility/async_project/",
+    "tests/cooperation/flows.py",
     "tests/support/waiting.py",
 )
 WORDS = {".py", ".md", ".toml", ".yaml", ".yml", ".sh", ".tla", ".proto", ".service"}

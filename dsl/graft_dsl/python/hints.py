@@ -23,7 +23,7 @@ FLOW_KEYS: Final = tuple(
 HINTS_BY_HINT: Final[dict[str, tuple[str, str]]] = {
     "GR018": ("[", "pass another name as the first argument or `name=…`"),
     "GR019": ("[nodes", 'call a task, `shell("…")` or another step in the function'),
-    "GR123": ("use `default(", "use `fn.default(step, fallback)`"),
+    "GR123": ("use `default(", "use `fn.default(step, fallback)`, or `default(…)` in an expression that is a string"),
     "GR202": ("read the nodes", 'inside a `scope`, read its steps directly; use `expression("item")` for its item'),
     "GR218": (
         "add ",

@@ -41,6 +41,7 @@ from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
+    from graft.api.starts import Start
     from graft.app.analysis.selection import Selection
     from graft.plan import Plan
     from graft_dsl import Compiled
@@ -322,17 +323,7 @@ def _start(
         finished = None if options["run_id"] is None else await find_finished_run(engine, run_id)
         base = compiled.base if finished else await _base(engine, evolve(compiled, plan=plan), run_id, params, options)
         interrupts.note = ""  # from now on there may be something to resume
-        request = Start(
-            plan,
-            params,
-            base,
-            run_id,
-            given=selection.given if selection else {},
-            excluded=frozenset(selection.excluded if selection else ()),
-            no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
-            retention=None if options["deployed"] else compiled.retention,
-            alias=options["alias"] or "",
-        )
+        request = _with_options(Start(plan, params, base, run_id), compiled, selection, options)
         started_id = await engine.start_run(request)
         if request.alias and started_id != run_id:
             run_id = started_id
@@ -362,6 +353,18 @@ def _start(
     if options["detach"]:
         return run_detached(location, interrupts, start_detached)
     return run_with_service(location, interrupts, body, create=True, ephemeral=options["ephemeral"])
+
+
+def _with_options(start: Start, compiled: Compiled, selection: Selection | None, options: dict[str, Any]) -> Start:
+    """Complete a start with what the command's options ask for."""
+    return evolve(
+        start,
+        given=selection.given if selection else {},
+        excluded=frozenset(selection.excluded if selection else ()),
+        no_cache=options["no_cache"] or selection is not None,  # a selected node must actually run
+        retention=None if options["deployed"] else compiled.retention,
+        alias=options["alias"] or "",
+    )
 
 
 async def _base(
