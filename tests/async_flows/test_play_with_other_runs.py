@@ -278,3 +278,19 @@ def test_the_flows_of_an_app_cooperate_without_it(tmp_path):
 
     assert play(speaker).result() == "hi"
     assert not (tmp_path / "data").exists()
+
+
+@flow
+async def pager() -> str:
+    return await signal("ack", timeout="1h", on_timeout="skip") or "unattended"
+
+
+@flow
+async def ticket() -> str:
+    return await graft.arun(pager)
+
+
+def test_a_signal_that_only_another_run_waits_for_needs_its_address():
+    with pytest.raises(UsageError, match="only another run waited for it"):
+        play(ticket, answers=[Signal("ack", "bob", at="5m")])
+    assert play(ticket, answers=[Signal("ack", "bob", at="5m", to=pager)]).result() == "bob"

@@ -195,6 +195,17 @@ class ScriptedAnswers:
                 raise UsageError(
                     f"`{answer.name}` is a request, not a signal", hint=f'pass Request("{answer.name}", …)'
                 )
+            waiters = awaited.get(REQUEST_PREFIX + answer.name if isinstance(answer, Request) else answer.name)
+            if (
+                waiters
+                and answer.to is None
+                and not isinstance(answer, Approval)
+                and self.world.latest.no not in waiters
+            ):
+                raise UsageError(
+                    f"`{answer.name}` was sent to the played run, but only another run waited for it",
+                    hint='address that run with `to=`: its id, its "@alias" or its flow',
+                )
         for number, message in self._unsent.items():
             if (run := self._recipients(message)[-1]).is_finished:
                 self.world.interactions.refused(run.start.id, self._command(number, run), "the run has ended")

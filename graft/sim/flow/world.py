@@ -341,7 +341,7 @@ class FlowWorld:
         signals = OutsideSignals(calls, scenario.mailboxes | self.trial.mailboxes, main_ids)
         self.others = Coordinator(self.cluster, scenario.simulation, calls, signals, self.checker.locations)
         self.interactions = Interactions()
-        self.awaited_signals = set[str]()  # a request's name has its prefix
+        self.awaited_signals = dict[str, set[int]]()  # the runs that waited, by name; a request's has its prefix
         self.max_late_timers: float = MAX_LATE_TIMERS
         self._late_timers = 0
         # The waits for signals that have no mock, with their paths.
@@ -635,7 +635,7 @@ class FlowWorld:
         mailbox = self.others.signals.mailbox(state, state.steps[key]) if key in state.steps else None
         simulation = self.scenario.simulation
         if reason.startswith(SIGNAL):
-            self.awaited_signals.add(reason.removeprefix(SIGNAL))
+            self.awaited_signals.setdefault(reason.removeprefix(SIGNAL), set()).add(key[0])
         if mailbox is not None and known_name(path, simulation.results) not in simulation.mocks:
             self._unmocked_waits[key] = (mailbox, path)
             if self.others.is_active or self.others.signals.is_internal(mailbox):
