@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
@@ -98,36 +99,22 @@ async def attach_to_run(
             note(f"warning: if this --ephemeral run is killed, its jobs on {executors} will be left running")
         opened_at = None if since is None else await generation_started_at(engine, run_id, since)
         others = OtherRuns(engine, wait=wait, flags=flags)
-        final, code = await follow(
+        follow_run = partial(follow, as_json=as_json, wait=wait, verbosity=verbosity, others=others)
+        final, code = await follow_run(
             engine,
             run,
             board,
             after,
             interrupts,
-            as_json=as_json,
-            wait=wait,
             show_finished=new_plan is not None or since is not None,
-            verbosity=verbosity,
             printed_since=None if fresh else opened_at or await last_resumed_at(engine, run_id),
-            others=others,
         )
         while code == exit_codes.WAITING and wait and not as_json and can_prompt():
             after = await last_event(engine, run_id)
             if not await _prompt(engine, [final, *others.blockers], interrupts):
                 break
             run, board = await _initial_state(engine, run_id)
-            final, code = await follow(
-                engine,
-                run,
-                board,
-                after,
-                interrupts,
-                as_json=False,
-                wait=True,
-                show_finished=True,
-                verbosity=verbosity,
-                others=others,
-            )
+            final, code = await follow_run(engine, run, board, after, interrupts, show_finished=True)
         code = await _report(
             engine,
             final,
