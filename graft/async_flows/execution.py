@@ -29,6 +29,7 @@ from graft.async_flows.reports import Report
 from graft.async_flows.services import Services
 from graft.async_flows.specs import Closure
 from graft.async_flows.step_loop import StepLoop
+from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.errors import GraftError
 from graft.plan.calls import Activation, JournalPage, PageEntry
 from graft_dsl.python.steps import FlowFunction
@@ -50,6 +51,9 @@ class Execution:
         # The number of the journal's entries that it has read. `loop.position` counts only the events among them.
         self._consumed = 0
 
+        # The `JournalPage.prediction` of the last page that it has read, which the next page must confirm.
+        self._prediction = 0
+
         # The context in which the flow's code runs. Each of its tasks starts with a copy.
         self._context = context
 
@@ -64,7 +68,12 @@ class Execution:
     def can_continue(self, page: JournalPage) -> bool:
         """Return whether a page is from the journal that this has been reading."""
         is_same_journal = page.epoch == self._epoch and page.identity == self._identity
-        return is_same_journal and page.seed in (0, self._seed) and self.loop.patches.agree_with(page)
+        if not is_same_journal or self._is_mispredicted(page):
+            return False
+        return page.seed in (0, self._seed) and self.loop.patches.agree_with(page)
+
+    def _is_mispredicted(self, page: JournalPage) -> bool:
+        return self._prediction not in (0, page.confirmed)
 
     def activate(self, page: JournalPage) -> Report:
         """Read a page, and report what the function does next.
@@ -111,6 +120,10 @@ class Execution:
     # Reading the journal
 
     def _read_page(self, page: JournalPage, until: Callable[[], bool]) -> None:
+        if self._is_mispredicted(page):
+            # A predicted activation has run since `can_continue` was asked about this page.
+            raise CoroutineOutdated
+        self._prediction = page.prediction
         self.loop.seen = page.seen
         self.loop.patches.update(page)
         if page.start > self._consumed:

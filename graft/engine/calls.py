@@ -558,7 +558,8 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
         history = history_of(scope)
         _set_history(s, scope, history._replace(receipts=(*history.receipts, receipt)))
     else:
-        append(s, scope, Entry("finish", step.ordinal, s.meta.clock))
+        append(s, scope, Entry("finish", step.ordinal, s.event_time or s.meta.clock))
+        s.event_time = None
     wake(s, scope)
 
 

@@ -222,6 +222,23 @@ class Decided(Command):
     decisions: tuple[Decision, ...]
 
 
+class Prediction(NamedTuple):
+    """The activation that a member has run ahead of a call's success (`graft.engine.operations.predictions`)."""
+
+    # The epoch and the length of the journal, and the token of its function, as the member saw them.
+    epoch: int
+    length: int
+    token: int
+    # The time that the function was given for the event, in Unix ms.
+    time: int
+    # The outcome, as in `AttemptSettled`. Without `adds`, there is none.
+    status: str = ""
+    value: bytes | None = None
+    error: ErrorRecord | None = None
+    reason: str = ""
+    adds: bytes | None = None
+
+
 class AttemptSettled(Command):
     """Record the outcome of an attempt.
 
@@ -250,6 +267,7 @@ class AttemptSettled(Command):
     key_digest: Annotated[int, Since(12)] = 0  # of the key and dependencies of a result to or from the cache
     is_permanent: Annotated[bool, Since(13)] = False  # another attempt cannot fix `error`
     heartbeat: Annotated[LastHeartbeat | None, Since(13)] = None  # of an unsuccessful attempt
+    prediction: Annotated[Prediction | None, Since(13)] = None
 
 
 class AttemptId(NamedTuple):

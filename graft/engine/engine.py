@@ -103,6 +103,7 @@ from graft.engine.operations import (
     pause,
     pause_start,
     peers,
+    predictions,
     releases,
     removal,
     reopen,
@@ -267,6 +268,8 @@ class Engine:
     def _settle(self, command: AttemptSettled) -> str | None:
         replaced, self._rows = self._rows, ()
         step = self.state.steps.get((command.run, command.scope, command.ordinal))
+        if command.prediction is not None:
+            return predictions.settle(self.state, step, command, scopes.run_agenda)
         rejection = steps.settle(self.state, step, command)
         if command.cache_key and rejection is None and step is not None:
             cache.store_result(self.state, step, command, replaced)

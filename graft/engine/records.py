@@ -565,6 +565,7 @@ class Step(Record):
     is_flow_key: bool = False  # of a call: `concurrency_key` is that of the flow that it calls
     node_key: str = ""  # with `is_flow_key`: the key of its node, which it has acquired first and holds until it ends
     heartbeat: LastHeartbeat | None = None  # only until the step finishes
+    prediction: int = 0  # of a function: the `attempt_marker` of the last call that ended as its member predicted
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -1003,7 +1004,7 @@ def template_key(run: int, digest: int) -> bytes:
 
 
 def attempt_marker(run: int, scope: int, ordinal: int, token: int) -> int:
-    """Return the `Step.orphan` of an attempt on an app's worker. It is negative, unlike an incarnation."""
+    """Return a number that identifies an attempt. It is negative, so that in `Step.orphan` it is no incarnation."""
     return -(digest(step_key(run, scope, ordinal) + run_key(token)) >> 2) - 1
 
 

@@ -150,6 +150,9 @@ class Listeners:
 class State:
     """Records and their indexes. `keep` disables eviction, so that tests can check finished records."""
 
+    # The time of this section's next `finish` event, if a member has predicted it.
+    event_time: int | None = None
+
     def __init__(self, *, keep: bool = False) -> None:
         self.keep = keep
         self.meta = Meta()
@@ -585,6 +588,7 @@ class State:
         self._latest.clear()
         self._ids_before.clear()
         self.effects = []
+        self.event_time = None
         self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls), len(self.superseded_runs)
 
     def commit(self) -> list[Effect]:

@@ -466,8 +466,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
         step.orphan = 0
     _store_artifacts(s, step, command.artifacts)
-    if command.status in BAD and getattr(s.node_of(step).action, "role", "task") != "task":
-        s.write("values", value_key(*key_of(step), RAISED), command.value)
+    _store_exception(s, step, command)
     if s.scope_of(step).history is not None and _settle_activation(s, step, command):
         return None
     graph = decode_added(s, step, command)
@@ -493,6 +492,22 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     else:
         s.agenda.append((EXPAND, (step, command, graph)))
     return None
+
+
+def settle_predicted(s: State, function: Step, command: AttemptSettled) -> None:
+    """Start and settle an activation of a queued function, which a member has run already. It takes no slot."""
+    leave_queue(s, function)
+    s.move(function, "start")
+    function.due = 0
+    function.attempt += 1
+    function.token = command.token
+    _store_exception(s, function, command)
+    s.agenda.append((ACTIVATED, (function, command)))
+
+
+def _store_exception(s: State, step: Step, command: AttemptSettled) -> None:
+    if command.status in BAD and getattr(s.node_of(step).action, "role", "task") != "task":
+        s.write("values", value_key(*key_of(step), RAISED), command.value)
 
 
 def _may_still_run(command: AttemptSettled) -> bool:

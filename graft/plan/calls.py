@@ -24,6 +24,9 @@ The path of an await
 5. The scheduler emits a `graft.engine.effects.StartAttempt`. The member that it names builds the next `JournalPage` in
    `graft.engine.driver.activations.ActivationLookup.read_page`, and the worker reads it from the variable `JOURNAL`.
 
+If the flow waits for nothing else, the member runs step 5 before it commits the result of step 4, and records both in
+one entry (`graft.engine.driver.predictions`).
+
 The structs with `array_like=True` are encoded by position, so a new field goes last and needs a default.
 """
 
@@ -429,6 +432,10 @@ class JournalPage(msgspec.Struct):
     handled: int = 0
     # True if a retry has removed calls that another release made. The activation then reads them: see `REMOVED_START`.
     has_removed: bool = False
+    # Nonzero if the last entry is not in the journal yet. It then identifies that prediction.
+    prediction: int = 0
+    # The latest prediction that has come true.
+    confirmed: int = 0
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

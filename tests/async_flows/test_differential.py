@@ -9,7 +9,7 @@ The reference is Trio itself. It differs in one documented way: its `finally` ne
 
 import random
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from types import SimpleNamespace
 
@@ -20,11 +20,14 @@ import trio.testing
 import graft
 from graft import flow, task
 from graft.api.inspection import RetryQuery
+from graft.engine.driver import predictions
 from graft.service.local import LocalService
 from graft.values import Decoder
 from graft.worker.kinds import async_flows
 from tests.async_flows.sites import open_site, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError
+from tests.async_flows.test_predictions import count_predictions, delay_predictions
+from tests.support.waiting import pause, until
 
 # ruff: noqa: F811, ASYNC102, ASYNC120
 
@@ -230,6 +233,73 @@ async def test_a_program_has_the_outcome_of_plain_python(seed, ids, tmp_path, mo
     assert view.status == "succeeded", view.error
     assert Decoder().decode(view.outputs["result"]) == expected
     assert not Counter(path for path, was_recorded in probe.calls if was_recorded)
+
+
+# Mispredictions
+
+
+@flow
+async def disturbed(program, signals):
+    """Run a program among timers and signals, each of which can overtake a predicted event."""
+    received = []
+
+    async def tick():
+        while True:
+            await graft.sleep(0.3)
+
+    async def listen():
+        while len(received) < signals:
+            received.append(await graft.signal("noise"))
+
+    async with graft.open_nursery() as ticking:
+        ticking.start_soon(tick)
+        async with graft.open_nursery() as listening:
+            listening.start_soon(listen)
+            result = await outcome(program, DURABLE)
+        ticking.cancel_scope.cancel()
+    return result, received
+
+
+@pytest.mark.parametrize(
+    ("seed", "ids"),
+    [
+        *cases(3, "a"),
+        *cases(1, "abc", pytest.mark.slow, start=3),
+        *cases(150, "a", pytest.mark.release, start=100),
+        *cases(30, "abc", pytest.mark.release, start=400),
+    ],
+)
+async def test_mispredictions_do_not_change_the_outcome(seed, ids, tmp_path, monkeypatch, steady_clock):
+    rng = random.Random(seed)
+    program = [["loop", 12, [["step", 0]]], *Generator(seed).block(3)]
+    expected = await trio.to_thread.run_sync(on_trio, program)
+    # Predict although other calls are live, and report each prediction late, some after their hold has ended.
+    monkeypatch.setattr(predictions.Predictions, "_is_only_call", lambda *_: True)
+    monkeypatch.setattr(predictions, "HOLD_SECONDS", 0.08)
+    counts = count_predictions(monkeypatch)
+    async with open_site(tmp_path, ids, monkeypatch, steady_clock) as site, trio.open_nursery() as nursery:
+        delay_predictions(monkeypatch, nursery, lambda: pause(rng.choice([0, 0.05, 0.1])))
+        probe.values["rng"] = rng
+        probe.values["is_recorded"] = lambda path: site.statuses().get(path) in ("succeeded", "failed")
+        await site.start(disturbed, program=program, signals=12)
+
+        async def send(number):
+            with trio.move_on_after(1), suppress(IndexError):  # No member may be running.
+                await site.runs.signal("r", "noise", number, id=str(number))
+                return True
+
+        async def disturb():
+            for number in range(12):
+                await trio.sleep(rng.random() / 5)
+                await until(partial(send, number), 120)
+
+        nursery.start_soon(disturb)
+        view = await site.result_despite_crashes(lambda: rng.randint(25, 60))
+        nursery.cancel_scope.cancel()
+    assert view.status == "succeeded", view.error
+    assert Decoder().decode(view.outputs["result"]) == (expected, list(range(12)))
+    assert not Counter(path for path, was_recorded in probe.calls if was_recorded)
+    assert counts["wrong"]
 
 
 # Retries

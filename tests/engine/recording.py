@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 import msgspec
 import pytest
@@ -58,8 +59,8 @@ from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
-from tests.async_flows import test_expiry
-from tests.async_flows.sites import Site
+from tests.async_flows import test_expiry, test_predictions
+from tests.async_flows.sites import Site, probe
 from tests.cluster.members import led_by_c, open_cluster
 from tests.engine import test_peers, test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
@@ -419,7 +420,18 @@ async def expiry(base: Path) -> None:
         await test_expiry.expire(site)
 
 
+async def predictions(base: Path) -> None:
+    """Record the results of a chain of awaits together with their activations, the last of which returns."""
+    async with open_cluster(base, "a", files=base / "files") as cluster:
+        site = Site(cluster, base)
+        await site.ready()
+        probe.reset()
+        with mock.patch("graft.engine.driver.predictions.HOLD_SECONDS", SECONDS):
+            await site.run(test_predictions.chain, length=3)
+
+
 TOGETHER: Final = {
+    "predictions": predictions,
     "expiry": expiry,
     "failover": failover,
     "key_choice": key_choice,

@@ -35,6 +35,7 @@ STATES = {
     "members": (19, "141e46ae1b7b64d8"),
     "orphans": (18, "a236b741abfc6b04"),
     "peers": (10, "eb8a2e0ff5712ce7"),
+    "predictions": (10, "da50b30cbb3a89d7"),
     "releases": (20, "63c27429e80221bd"),
     "schedules": (16, "6ac1c97b143c8763"),
     "standbys": (7, "1952549c214ef968"),

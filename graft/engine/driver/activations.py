@@ -251,6 +251,17 @@ class ActivationLookup(Lookup):
             self._page_variable = page_variable(self.read_page())
         return self._page_variable
 
+    def predict(self, event: PageEntry, prediction: int) -> JournalPage | None:
+        """Give the activation a page that ends with a future event. Return None if that would not fit in one."""
+        page = self.read_page()
+        if page.start + len(page.entries) < page.length or page.has_removed:
+            return None
+        page.entries.append(event)
+        page.length += 1
+        page.prediction = prediction
+        self._page_variable = page_variable(page)
+        return page
+
     def read_page(self) -> JournalPage:
         """Build the activation's page from the entries that `graft.engine.calls.append` has stored."""
         scope = self._values.scope(self._run, self._scope)
@@ -266,6 +277,8 @@ class ActivationLookup(Lookup):
         page = reader.page(journal, history, start, is_requested=self._start is not None)
         run = self._values.run(self._run)
         page.identity = f"{run.started_wall}/{self._failovers}"
+        function = self._values.step(self._run, self._scope, self._values.graph(scope).body[-1])
+        page.confirmed = 0 if function is None else function.prediction
         own = split_app_base(run.base)
         if history.has_removed and own is not None:
             page.has_removed = any(journal.calls[ordinal].call.release != own.release for ordinal in journal.removed())
@@ -279,7 +292,7 @@ class Activations:
         self._values = values
         self._view = view
 
-    def validate(self, scope: Scope, data: bytes) -> bytes:
+    def validate(self, scope: Scope, data: bytes, predicted_events: int = 0) -> bytes:
         """Return an encoded `Activation` in the form that the engine applies. Raises InvalidAddition.
 
         `graft.engine.driver.attempts.Attempts.settled` queues the result for the log, as the `adds` of an
@@ -292,7 +305,7 @@ class Activations:
             if journal is None or history is None or activation.epoch != history.epoch:
                 # The engine discards an activation of another epoch, so its contents need not enter the log.
                 return encode_activation(Activation(activation.epoch))
-            _check_fits_journal(activation, journal, history)
+            _check_fits_journal(activation, journal, history, predicted_events)
             self._check_patches(activation, journal)
             templates = {digest: self._template(scope, plan) for digest, plan in activation.templates.items()}
             calls = tuple(self._call(scope, journal, new, activation) for new in activation.calls)
@@ -367,11 +380,11 @@ class Activations:
         return depth
 
 
-def _check_fits_journal(activation: Activation, journal: Journal, history: History) -> None:
+def _check_fits_journal(activation: Activation, journal: Journal, history: History, predicted_events: int) -> None:
     """Raise ValueError if an activation refers to what its journal lacks, or would make it too long."""
     ordinals = {ordinal for ordinal, _ in activation.cancels}
     ordinals.update(activation.conversions)
-    if activation.seen > journal.events or not ordinals <= journal.calls.keys():
+    if activation.seen > journal.events + predicted_events or not ordinals <= journal.calls.keys():
         raise ValueError("it refers to entries that the journal does not have")
     # The journal also holds the calls that a retry has removed, which may be half of them.
     call_count = journal.end - history.first + len(activation.calls)

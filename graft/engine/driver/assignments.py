@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 
 from attrs import evolve
@@ -305,14 +305,16 @@ class Assigner:
             block = self._values.graph(scope).block
         return block
 
-    def with_plan(self, assignment: Assignment, outcome: Outcome) -> Outcome:
+    def with_plan(self, assignment: Assignment, outcome: Outcome, predicted_events: int = 0) -> Outcome:
         """Compile the nodes that an outcome adds, or validate its activation. Return a failed outcome if invalid."""
         run, scope, _ = assignment.key
         if outcome.adds is None or (run, scope) not in self._engine.state.scopes:
             return replace(outcome, adds=None)  # the run has finished and will reject the result
         try:
-            convert = self._activations.validate if is_function(assignment.node) else partial(added_plan, self._values)
-            return replace(outcome, adds=convert(self._values.scope(run, scope), outcome.adds))
+            record = self._values.scope(run, scope)
+            if is_function(assignment.node):
+                return replace(outcome, adds=self._activations.validate(record, outcome.adds, predicted_events))
+            return replace(outcome, adds=added_plan(self._values, record, outcome.adds))
         except InvalidAddition as invalid:
             title, _, detail = str(invalid).partition("\n")
             error = ErrorRecord("output_schema", title, detail, assignment.path, assignment.attempt)

@@ -36,6 +36,7 @@ from graft.engine.driver.chunks import ChunkQueue
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.orders import DetachJob, Order, RunAttempt, StopAttempt, SubmitCommand
+from graft.engine.driver.predictions import Predictions
 from graft.engine.jobs import DETACHED
 from graft.engine.records import JobRecord, LastHeartbeat
 from graft.engine.registries.cache import key_digest
@@ -117,7 +118,9 @@ class Attempts:
         self._chunks = ChunkQueue()
         self._behind_chunks: dict[tuple[StepKey, int], _PendingOutcome] = {}  # until those are applied
         self._held: list[StartAttempt] = []  # waiting for a lease
-        self._paging: list[tuple[StartAttempt, int]] = []  # activations that need more of their journal
+        self._paging: list[tuple[StartAttempt, int | None]] = []  # postponed activations, and the page they need
+        self.predictions = Predictions(self._member, engine, assigner, time, environment.clock)
+        self._predicted: list[Assignment] = []  # activations to run ahead of the results that are held for them
         self.jobs: dict[StepKey, JobAttempt] = {}
         self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
         self.incarnation = environment.entropy.u64() >> 1
@@ -128,6 +131,11 @@ class Attempts:
     @property
     def running(self) -> int:
         return len(self._running)
+
+    @property
+    def has_other_work(self) -> bool:
+        """True if an attempt is under way, and so may finish together with the one that just has."""
+        return len(self._running) > len(self._predicted) or bool(self.jobs)
 
     @property
     def has_lost(self) -> bool:
@@ -155,6 +163,9 @@ class Attempts:
             return None
         step = self._engine.state.steps.get(effect.key)
         if step is None or step.token != effect.token or step.member != self._member:
+            return None
+        if self.predictions.is_running(effect.key):
+            self.predictions.postpone(effect)
             return None
         if step.job:
             return self._start_job(effect, self._engine.state.jobs[step.job])
@@ -257,6 +268,9 @@ class Attempts:
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
+        if self.predictions.is_running(assignment.key):
+            self._end_prediction(assignment, outcome)
+            return
         is_detached, cost = False, 0.0
         if assignment.job is not None:
             if self.job_attempt(assignment.key, assignment.token) is None:
@@ -300,7 +314,47 @@ class Attempts:
             if is_plain
             else self._settle_command(assignment, outcome, status, cost)
         )
-        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
+        if not (isinstance(result, Success) and self._predict(assignment, result, version)):
+            self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
+
+    def _predict(self, call: Assignment, success: Success, version: int) -> bool:
+        """Hold the result of an awaited call, and queue the activation that it will cause. Return False if not."""
+        is_supported = self.predictions.is_enabled and version >= AttemptSettled.field_versions["prediction"]
+        if not (is_supported and call.is_awaited):
+            return False
+        # On a busy member, outcomes share their entries and syncs anyway, and activations would outlast the hold.
+        is_busy = len(self._settling) > MAX_UNBATCHED or len(success.value or b"") > MAX_BATCH_BYTES
+        if is_busy or self.is_stopping or not self.may_start() or self._chunks.is_pending((call.key, call.token)):
+            return False
+        activation = self.predictions.begin(call, success, self.incarnation)
+        if activation is not None:
+            self._running[activation.key, activation.token] = False
+            self._predicted.append(activation)
+        return activation is not None
+
+    def _end_prediction(self, assignment: Assignment, outcome: Outcome) -> None:
+        command, successor = self.predictions.end(assignment, outcome)
+        if command is not None:
+            self._enqueue_held(command)
+        if successor is not None:
+            self._paging.append((successor, None))
+
+    def release_held(self, *, everything: bool = False) -> None:
+        """Queue the results whose predicted activations take too long, or all. Call `submit` afterwards."""
+        for command in self.predictions.release_due(everything=everything):
+            self._enqueue_held(command)
+
+    def _enqueue_held(self, command: AttemptSettled) -> None:
+        attempt = (command.run, command.scope, command.ordinal), command.token
+        prediction = command.prediction
+        if prediction is None or attempt not in self._settling:
+            return  # A snapshot has shown that the attempt no longer counts.
+        if prediction.adds is not None:
+            self._instruments.add(SETTLED, 1, prediction.status)
+        added = len(prediction.adds or b"") + len(prediction.value or b"")
+        self._settling[attempt] += added
+        self.unrecorded_bytes += added
+        self._enqueue(attempt, _PendingOutcome(self._settling[attempt], command))
 
     def _enqueue(self, attempt: tuple[StepKey, int], outcome: _PendingOutcome) -> None:
         if self._chunks.is_pending(attempt):
@@ -347,6 +401,9 @@ class Attempts:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
         if batches := self._chunks.next_batches():
             return [SubmitCommand(AppendChunks(batches, **self._time.stamp())), *self.submit(everything=everything)]
+        if self._predicted:
+            predicted, self._predicted = self._predicted, []
+            return [*map(RunAttempt, predicted), *self.submit(everything=everything)]
         if self._paging:
             paging, self._paging = self._paging, []
             starts = [order for request in paging if (order := self.start(*request)) is not None]

@@ -9,6 +9,7 @@ expressions and fires timers, between `start_term` and `end_term`.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
@@ -252,6 +253,8 @@ class Host:
         self._idle = trio.Event()
         self._recorded = trio.Event()
         self._leader_wakeup = trio.Event()  # wakes `lead`
+        self._hold = trio.CancelScope()  # expires when a held result is due
+        self._hold_due = math.inf  # that time, on the member's clock
         self.driver.replay()
 
     @property
@@ -373,6 +376,17 @@ class Host:
                 await self.confirm_stopped(incarnation, origin)
         await self.submitter.request(self.registration())
 
+    async def predict(self) -> None:
+        """Enable predicted activations, and release the results that they hold up, until cancelled."""
+        self.attempts.predictions.is_enabled = True
+        while True:
+            self._hold = trio.CancelScope()
+            self._hold_due = math.inf
+            self.attempts.release_held()
+            self._submit_outcomes()
+            with self._hold:
+                await trio.sleep_forever()
+
     async def confirm_stopped(self, incarnation: int, origin: str) -> None:
         """Stop what is left of an earlier incarnation, and report that to the cluster."""
         self.submitter.submit(await fence(self.orchestrator, incarnation, origin))
@@ -386,8 +400,10 @@ class Host:
 
         Later outcomes are discarded. Those attempts count as lost when the next incarnation registers.
         """
+        self.attempts.predictions.is_enabled = False
         while self._overflow:
             self._record(*self._overflow.take())
+        self.attempts.release_held(everything=True)
         self._execute(self.attempts.submit(everything=True))
         self._worker, self.attempts.is_serving = None, False
 
@@ -473,6 +489,10 @@ class Host:
     def _execute(self, orders: Sequence[Order]) -> None:
         for order in orders:
             _ORDER_HANDLERS[type(order)](self, order)
+        due = self.attempts.predictions.next_deadline
+        if due != self._hold_due:
+            self._hold_due = due
+            self._hold.deadline = trio.current_time() + due - self.environment.clock.monotonic()
         if self.large_decisions is not None and self.orchestrator.decisions.has_large:
             self.large_decisions.wake()
 
@@ -500,7 +520,7 @@ class Host:
     def _record(self, assignment: Assignment, outcome: Outcome) -> None:
         version = CLUSTER_VERSION if self.orchestrator.decisions.is_standalone else self.driver.version
         self.attempts.settled(assignment, outcome, version)
-        if self.attempts.running or self.attempts.jobs:  # batch those that finish in one event loop iteration
+        if self.attempts.has_other_work:  # batch those that finish in one event loop iteration
             self.driver.before_next_poll(self._submit_outcomes)
         else:
             self._submit_outcomes()

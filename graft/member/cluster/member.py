@@ -174,6 +174,7 @@ class ClusterMember:
             self.runs.quotas.lead,
             TriggerWatcher(host).lead,
         )
+        self.predicts = True  # see `Host.predict`
         self._duties = LeaderTasks(host, clocks.synchronize, duties)
         self.runs.candidates = self.indexer = Indexer(host)
 
@@ -276,6 +277,8 @@ class ClusterMember:
             self.runs.nursery = nursery
             await nursery.start(self.host.driver.run)
             self.host.serve(worker)
+            if self.predicts:
+                nursery.start_soon(self.host.predict)
             nursery.start_soon(self.submitter.run)
             nursery.start_soon(self._duties.run)
             nursery.start_soon(self.changes.run)

@@ -244,6 +244,7 @@ async def _open_engine(
                         nursery.start_soon(task)
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
+                    nursery.start_soon(host.predict)
                     nursery.start_soon(run_forever, expiry.lead)
                     nursery.start_soon(expiry.run)  # noqa: ASYNC113 - no need to wait for start-up
                     nursery.start_soon(TriggerWatcher(host).lead)

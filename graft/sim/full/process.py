@@ -223,6 +223,7 @@ class TrioProcess:
         capacity, observer = evolve(self.cluster.capacities[id], address=id), _Observer(self)
         make = partial(ClusterMember, environment, capacity, observer=observer, strict=True)
         self.member = self._context.run(make)
+        self.member.predicts = False  # Predictions would change what the seeds of earlier releases do.
         store.disk = self.disk.take
         self._observe_applies()
 
