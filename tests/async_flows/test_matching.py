@@ -177,10 +177,10 @@ async def test_a_wait_that_runs_again_converts_its_new_message(local):
 async def test_a_coroutine_is_replayed_if_another_conversion_was_recorded(local, monkeypatch):
     validate, other = Activations.validate, uuid.UUID(int=7)
 
-    def from_another_worker(self, scope, data):
+    def from_another_worker(self, scope, data, *rest):
         if b'"conversions"' in data:
             data = re.sub(rb"[0-9a-f-]{36}", str(other).encode(), data)
-        return validate(self, scope, data)
+        return validate(self, scope, data, *rest)
 
     monkeypatch.setattr(Activations, "validate", from_another_worker)
     await local.start(two_messages)

@@ -124,6 +124,7 @@ async def starts_then_waits():
 async def test_a_replay_compiles_no_flow(local, monkeypatch):
     await local.start(starts_then_waits)
     await local.reach("go")
+    await local.end(*started_by(local))
     monkeypatch.setattr(FlowHost, "started_flow", None)
     await local.crash()
     await local.runs.signal("r", "go")
