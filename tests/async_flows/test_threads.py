@@ -5,6 +5,7 @@ import threading
 import graft
 from graft import flow, signal
 from graft.worker.kinds import async_flows
+from graft.worker.python.flow_thread import ThreadCall
 from tests.async_flows.sites import eviction, local, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo
 from tests.support.waiting import until
@@ -88,3 +89,35 @@ async def test_a_lack_of_threads_evicts_the_waiting_runs(local, monkeypatch):
     await start_waiting(local, "c")
     await until(lambda: with_threads() == {"c"})
     await finish(local, "c")
+
+
+@flow
+async def slow(name: str):
+    probe.values["running"].append(name)
+    probe.values["gate"].wait()
+    return await echo(name)
+
+
+async def test_slow_functions_block_the_event_loop_only_once(local, monkeypatch):
+    block = ThreadCall.block
+    blocked = []
+
+    def record_block(call, seconds):
+        blocked.append(block(call, seconds))
+        return blocked[-1]
+
+    monkeypatch.setattr(ThreadCall, "block", record_block)
+    gate = threading.Event()
+    probe.values.update(running=[], gate=gate)
+    try:
+        for name in "ab":
+            await local.start(slow, name, name=name)
+        await until(lambda: len(probe.values["running"]) == 2)
+        await start_waiting(local, "c")
+        await finish(local, "c")
+        assert blocked == [False]
+    finally:
+        gate.set()
+    assert [await local.result(name) for name in "ab"] == ["a", "b"]
+    await start_waiting(local, "d")
+    assert len(blocked) > 1

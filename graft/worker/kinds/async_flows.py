@@ -3,6 +3,9 @@
 The worker keeps the coroutines of recent activations, so that a flow is not replayed at every step. Each has a
 thread (`FlowThread`): on Trio's own, libraries would detect Trio, and a function that never yields would stop every
 other step. A run whose coroutine has been evicted has no thread.
+
+Most activations are shorter than a round trip through Trio's event loop, and hold the GIL anyway. So Trio's thread
+first blocks until the function yields, and waits asynchronously only after `BLOCK_SECONDS`.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ MAX_IDLE_SECONDS: Final = 300.0  # a coroutine that has not run for this long is
 PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of its journal
 MAX_RUNNING: Final = 64  # coroutines that run at the same time
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
+BLOCK_SECONDS: Final = 0.002  # how long Trio's thread waits for a function before it turns to other work
 CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
 TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
 _TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
@@ -82,6 +86,9 @@ class FlowHosts(trio.abc.AsyncResource):
         # The cached coroutines, the least recently used one first.
         self._hosts: dict[CoroutineKey, FlowHost] = {}
         self.running = trio.CapacityLimiter(MAX_RUNNING)
+        # True while a call runs that has exceeded `BLOCK_SECONDS`. Trio's thread then blocks for no other call, so
+        # that the delays of many slow functions do not add up.
+        self.has_slow_call = False
 
     @contextmanager
     def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
@@ -132,7 +139,7 @@ class FlowHosts(trio.abc.AsyncResource):
                 async with self.running:
                     call = ThreadCall(host.thread, host.close)
                     host.thread.stop()
-                    await call.done.wait()
+                    await call.wait()
         finally:
             host.thread.stop()
 
@@ -254,28 +261,51 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
         with flow_table.running(attempt.assignment.key, attempt.assignment.token, limit):
             return work()
 
-    async with hosts.running:
-        if host.thread.is_stopped:
-            raise AttemptLost("lost_member", REPLACED)
-        try:
-            call = ThreadCall(host.thread, run)
-        except RuntimeError as error:
-            hosts.evict(0)
-            raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
-        was_overdue = False
-        while not call.done.is_set():
-            polled_at = time.monotonic()
-            with trio.move_on_after(limit / 10):
-                await call.done.wait()
-            since = host.execution.loop.busy_since
-            now = time.monotonic()
-            is_overdue = since is not None and now - since > limit and not host.step.is_debugged
-            # If this loop was frozen too, a task may have held the GIL, so the function gets a chance to finish.
-            was_frozen = now - polled_at > limit / 2
-            if is_overdue and (was_overdue or not was_frozen):
-                raise _interrupt(attempt, host, limit)
-            was_overdue = is_overdue
+    try:
+        hosts.running.acquire_nowait()  # saves an iteration of the event loop
+    except trio.WouldBlock:
+        await hosts.running.acquire()
+    try:
+        call = _start_call(host, hosts, run)
+        if hosts.has_slow_call:
+            await _watch(call, attempt, host, limit)
+        elif not call.block(BLOCK_SECONDS):
+            hosts.has_slow_call = True
+            try:
+                await _watch(call, attempt, host, limit)
+            finally:
+                hosts.has_slow_call = False
+    finally:
+        hosts.running.release()
     return call.result()
+
+
+def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T]) -> ThreadCall[T]:
+    """Queue a call on a coroutine's thread. Raises AttemptLost."""
+    if host.thread.is_stopped:
+        raise AttemptLost("lost_member", REPLACED)
+    try:
+        return ThreadCall(host.thread, function)
+    except RuntimeError as error:
+        hosts.evict(0)
+        raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
+
+
+async def _watch(call: ThreadCall[T], attempt: RunningAttempt, host: FlowHost, limit: float) -> None:
+    """Wait for a call. Raises StepFailure if the function does not yield for `limit` seconds."""
+    was_overdue = False
+    while not call.is_done:
+        polled_at = time.monotonic()
+        with trio.move_on_after(limit / 10):
+            await call.wait()
+        since = host.execution.loop.busy_since
+        now = time.monotonic()
+        is_overdue = since is not None and now - since > limit and not host.step.is_debugged
+        # If this loop was frozen too, a task may have held the GIL, so the function gets a chance to finish.
+        was_frozen = now - polled_at > limit / 2
+        if is_overdue and (was_overdue or not was_frozen):
+            raise _interrupt(attempt, host, limit)
+        was_overdue = is_overdue
 
 
 def _interrupt(attempt: RunningAttempt, host: FlowHost, limit: float) -> StepFailure:

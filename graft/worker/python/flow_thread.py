@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
@@ -65,18 +66,38 @@ class FlowThread:
 
 
 class ThreadCall(Generic[T]):
-    """A call that Trio has queued on a thread. `done` is set once it has a result. Raises RuntimeError."""
+    """A call that Trio has queued on a thread. Raises RuntimeError if the thread cannot start."""
 
     def __init__(self, thread: FlowThread, function: Callable[[], T]) -> None:
-        self.done = trio.Event()
-        self._token = trio.lowlevel.current_trio_token()
+        self.is_done = False
         self._outcomes: list[outcome.Outcome[T]] = []
+        # The thread releases this lock once the call is done.
+        self._pending = threading.Lock()
+        self._pending.acquire()
+        # Set by `wait`. Until then the thread has no need to wake Trio's loop, which is the expensive part.
+        self._wake: Callable[[], object] | None = None
         thread.call_soon(function, self._deliver)
 
     def _deliver(self, result: outcome.Outcome[T]) -> None:
         self._outcomes.append(result)
-        with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self.done.set)
+        self.is_done = True
+        self._pending.release()
+        if self._wake is not None:
+            with suppress(trio.RunFinishedError):
+                self._wake()
+
+    def block(self, seconds: float) -> bool:
+        """Block Trio's thread for up to `seconds`, and return whether the call is done. Call this at most once."""
+        return self._pending.acquire(timeout=seconds)
+
+    async def wait(self) -> None:
+        """Wait until the call is done. Only one task may wait at a time."""
+        done = trio.Event()
+        self._wake = partial(trio.lowlevel.current_trio_token().run_sync_soon, done.set)
+        # The thread sets `is_done` before it reads `_wake`, so at least one side sees the other's write.
+        if self.is_done:
+            done.set()
+        await done.wait()
 
     def result(self) -> T:
         """Return the function's result, or raise its exception."""
