@@ -75,7 +75,9 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
         _ = attempt.redactor  # registers its secrets, which may be printed outside its log
         resources.output_capture.attach(attempt.python_step)  # a module may print while it is imported
         start_observing(attempt.python_step, attempt.assignment)
-    may_reload = not attempt.assignment.workspace.code and (_is_first_in_run(attempt) or attempt.assignment.recall)
+    workspace = attempt.assignment.workspace
+    is_immutable = workspace.code or workspace.is_read_only
+    may_reload = not is_immutable and (_is_first_in_run(attempt) or attempt.assignment.recall)
     is_edited = may_reload and unload_if_changed(attempt.assignment.base)
     if (attempt.assignment.node.cache is not None and unload_if_outdated(attempt.python_step)) or is_edited:
         forget_modules(attempt.python_step)
@@ -84,7 +86,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     with process_state.importing(action.target, base), import_context.importing(base):
         function = resolve_target(attempt, action.target)
     watch_variables(attempt.python_step, function)
-    if attempt.assignment.workspace.is_shared and action.role == "task":  # an async flow is upgraded by a replay
+    if workspace.is_shared and action.role == "task":  # an async flow is upgraded by a replay
         record_step(function, attempt.assignment.base, attempt.assignment.run_id, attempt.assignment.path)
     return function
 
