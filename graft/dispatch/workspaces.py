@@ -13,7 +13,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
@@ -43,6 +43,7 @@ from graft.worker.workspace import Workspace
 
 STAGING_PREFIX: Final = ".new-"
 MAX_UNPACKING: Final = 8  # copies of one bundle at a time, so that a burst of runs leaves threads for requests
+MAX_CACHED_PATHS: Final = 1024
 
 
 class Workspaces(Stage):
@@ -63,7 +64,7 @@ class Workspaces(Stage):
         self._host, self._fetch = host, fetch
         self._blobs: BlobStore = host.environment.blobs
         self._root, self._boot = directory.resolve(), boot_id()[:8]
-        self._owner_of = owner_of or (lambda run_id: self._root / FILES)
+        self._owner_of = owner_of or (lambda run_id: _joined(self._root, FILES))
         self._directories = RunDirectories(host, self._root, nursery)
         self._unpacking = WeakValueDictionary[str, trio.CapacityLimiter]()  # by bundle
 
@@ -83,7 +84,7 @@ class Workspaces(Stage):
         if bundle:
             copy = self._bundle_path(code, bundle)
             workspace = Workspace(scratch, bytes(copy), code.unpacked[bundle], modes, is_read_only=code is not paths)
-            attempt.assignment = replace(assignment, base=copy / subpath, workspace=workspace)
+            attempt.assignment = replace(assignment, base=_joined(copy, subpath), workspace=workspace)
         else:
             workspace = replace(
                 assignment.workspace,
@@ -119,7 +120,7 @@ class Workspaces(Stage):
         return any(step is not None and step.reason.startswith("taken from") for step in steps)
 
     def _bundle_path(self, paths: RunPaths, bundle: str) -> Path:
-        return Path(paths.bundles, f"{short_hash(bundle)}-{self._boot}")
+        return _joined(paths.bundles, f"{short_hash(bundle)}-{self._boot}")
 
     async def _provide(self, paths: RunPaths, code: RunPaths, bundle: str, attempt: Attempt) -> Outcome | None:
         """Restore a run's archived directories, and unpack its bundle into `code`."""
@@ -150,6 +151,12 @@ class Workspaces(Stage):
                     raise StoreCorrupt("some of its files are not on any reachable member")
                 await trio.to_thread.run_sync(unpack, self._blobs, files, target, owner, is_read_only)
             paths.unpacked[bundle] = await trio.to_thread.run_sync(_open_for_steps, target.parent)
+
+
+@lru_cache(maxsize=MAX_CACHED_PATHS)
+def _joined(directory: Path | str, name: str) -> Path:
+    """Share one `Path` among the attempts that need it, so that it is parsed, formatted and hashed only once."""
+    return Path(directory, name)
 
 
 def _bundled_secret(assignment: Assignment) -> ErrorRecord | None:
