@@ -233,6 +233,8 @@ def without_derived(stored: dict[str, Any]) -> dict[str, Any]:
 
 def fingerprint(value: object, names_modules: bool = True) -> str:
     """Return a string that identifies an option's value in any process. It is part of `Call.digest`."""
+    if value is None or type(value) is str:  # the most common values, ahead of the slow check for a `Mapping`
+        return repr(value)
     of_part = partial(fingerprint, names_modules=names_modules)
     if isinstance(value, Reference):
         return repr(value._tree)
