@@ -126,6 +126,14 @@ async def test_a_slow_activation_holds_the_result_briefly_and_keeps_its_coroutin
     assert probe.calls.count("begin") == 1
 
 
+async def test_a_slow_last_activation_is_not_repeated(local, gate):
+    await local.start(chain, length=1)
+    await local.reach("echo", "succeeded")
+    gate.opened.set()
+    assert await local.result() == 1
+    assert probe.calls.count("begin") == 1
+
+
 @flow
 async def hurried() -> list[str]:
     seen = []

@@ -269,7 +269,8 @@ class Attempts:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
         if self.predictions.is_running(assignment.key):
-            self._end_prediction(assignment, outcome)
+            if (command := self.predictions.end(assignment.key, outcome)) is not None:
+                self._enqueue_held(command)
             return
         is_detached, cost = False, 0.0
         if assignment.job is not None:
@@ -332,12 +333,13 @@ class Attempts:
             self._predicted.append(activation)
         return activation is not None
 
-    def _end_prediction(self, assignment: Assignment, outcome: Outcome) -> None:
-        command, successor = self.predictions.end(assignment, outcome)
-        if command is not None:
-            self._enqueue_held(command)
-        if successor is not None:
-            self._paging.append((successor, None))
+    def _continue_successors(self) -> None:
+        """Start or settle the attempts that have waited for a predicted activation."""
+        for effect, assignment, outcome in self.predictions.take_successors(self._settling):
+            if outcome is None:
+                self._paging.append((effect, None))
+            else:
+                self.settled(assignment, outcome, AttemptSettled.field_versions["prediction"])
 
     def release_held(self, *, everything: bool = False) -> None:
         """Queue the results whose predicted activations take too long, or all. Call `submit` afterwards."""
@@ -401,6 +403,7 @@ class Attempts:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
         if batches := self._chunks.next_batches():
             return [SubmitCommand(AppendChunks(batches, **self._time.stamp())), *self.submit(everything=everything)]
+        self._continue_successors()
         if self._predicted:
             predicted, self._predicted = self._predicted, []
             return [*map(RunAttempt, predicted), *self.submit(everything=everything)]

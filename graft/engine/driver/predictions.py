@@ -7,6 +7,9 @@ on the journal as it will be once that result is recorded. One command then carr
                                |
                                +--HOLD_SECONDS, or no usable outcome--> AttemptSettled without it
 
+In the second case the engine starts the function as usual. If it does so on this member, the predicted activation
+serves as that attempt, so that the function's output is not repeated.
+
 Nothing is started or shown to callers before that command is committed. The engine checks what the member assumed
 (`graft.engine.operations.predictions`), and marks the function's step if the event turned out as predicted. A coroutine
 that has read a predicted event continues only with that mark, and is otherwise replayed (`JournalPage.confirmed`).
@@ -15,6 +18,7 @@ that has read a predicted event continues only with that mark, and is otherwise 
 from __future__ import annotations
 
 import math
+from collections.abc import Container
 from typing import Final, NamedTuple
 
 from attrs import define
@@ -42,22 +46,29 @@ DISTANT_MS: Final = 1000
 """How far off the flow's deadlines must be. One that fires first costs a replay."""
 
 
-class _Held(NamedTuple):
-    """A result, and the prediction without an outcome under which it is held."""
-
-    success: Success
-    prediction: Prediction
-    until: float
-
-
 @define
-class _Running:
+class _Activation:
     """A predicted activation."""
 
-    # This is None once the result has been released.
-    held: _Held | None
-    # The ordinary activation with the same token. It waits, because they would share the coroutine.
+    assignment: Assignment
+    # The result that it follows, and the prediction without an outcome.
+    success: Success
+    prediction: Prediction
+    # The monotonic time until which that result is held, or infinity once it has been released.
+    held_until: float
+    has_ended: bool = False
+    # What it has to record, if it ended after the release.
+    outcome: Outcome | None = None
+    # The attempt that the engine has started for the function since. It waits, because it needs the same coroutine.
     successor: StartAttempt | None = None
+
+
+class Successor(NamedTuple):
+    """An attempt that has waited for a predicted activation, and what it can report without running, if anything."""
+
+    effect: StartAttempt
+    assignment: Assignment
+    outcome: Outcome | None
 
 
 class Predictions:
@@ -70,7 +81,7 @@ class Predictions:
         self._time = time
         self._clock = clock
         # By the function's key.
-        self._running: dict[StepKey, _Running] = {}
+        self._running: dict[StepKey, _Activation] = {}
         self.is_enabled = False
 
     def begin(self, call: Assignment, success: Success, incarnation: int) -> Assignment | None:
@@ -94,7 +105,7 @@ class Predictions:
         if page is None:
             return None
         prediction = Prediction(page.epoch, page.length - 1, function.token, event.number)
-        self._running[key] = _Running(_Held(success, prediction, self._clock.monotonic() + HOLD_SECONDS))
+        self._running[key] = _Activation(assignment, success, prediction, self._clock.monotonic() + HOLD_SECONDS)
         return assignment
 
     def _can_activate(self, scope: Scope, function: Step) -> bool:
@@ -121,43 +132,59 @@ class Predictions:
         return key in self._running
 
     def postpone(self, effect: StartAttempt) -> None:
-        """Have `end` return an activation of a function that `is_running`."""
+        """Have `take_successors` return an attempt of a function that `is_running`."""
         self._running[effect.key].successor = effect
 
-    def end(self, assignment: Assignment, outcome: Outcome) -> tuple[AttemptSettled | None, StartAttempt | None]:
-        """Return the command for a predicted activation, unless its result is gone, and the activation to start."""
-        running = self._running.pop(assignment.key)
-        held = running.held
-        if held is None:
-            return None, running.successor
-        prediction = held.prediction
+    def end(self, key: StepKey, outcome: Outcome) -> AttemptSettled | None:
+        """Note the outcome of a predicted activation, and return the command for its result if that is still held."""
+        activation = self._running[key]
         # Whatever keeps the function from running is left to an ordinary activation, which has the rules for that.
-        if outcome.adds is not None and requested_page(outcome) is None and not outcome.artifacts:
-            outcome = self._assigner.with_plan(assignment, outcome, predicted_events=1)
-            if outcome.adds is not None:
-                prediction = prediction._replace(
-                    status=outcome.status,
-                    value=outcome.value,
-                    error=outcome.error,
-                    reason=outcome.source,
-                    adds=outcome.adds,
-                )
-        return self._command(held.success, prediction), running.successor
+        is_usable = outcome.adds is not None and requested_page(outcome) is None and not outcome.artifacts
+        activation.has_ended = True
+        if activation.held_until == math.inf:
+            activation.outcome = outcome if is_usable else None
+            return None
+        if is_usable and (valid := self._assigner.with_plan(activation.assignment, outcome, 1)).adds is not None:
+            activation.prediction = activation.prediction._replace(
+                status=valid.status, value=valid.value, error=valid.error, reason=valid.source, adds=valid.adds
+            )
+        if activation.successor is None:
+            del self._running[key]
+        return self._release(activation)
+
+    def take_successors(self, unrecorded: Container[tuple[StepKey, int]]) -> list[Successor]:
+        """Return the attempts that no longer have to wait. `unrecorded` has the attempts whose results are pending."""
+        successors = []
+        for key, activation in list(self._running.items()):
+            if not activation.has_ended:
+                continue
+            if activation.successor is not None:
+                outcome = activation.outcome if self._has_come_true(activation, activation.successor) else None
+                successors.append(Successor(activation.successor, activation.assignment, outcome))
+            elif (activation.success.key, activation.success.token) in unrecorded:
+                continue
+            del self._running[key]
+        return successors
+
+    def _has_come_true(self, activation: _Activation, effect: StartAttempt) -> bool:
+        """Return whether an attempt is the one that a predicted activation has anticipated."""
+        function = self._engine.state.steps.get(effect.key)
+        assignment = activation.assignment
+        release = "" if assignment.app is None else assignment.app.release
+        expected = assignment.token, attempt_marker(*activation.success.id), release
+        return function is not None and (function.token, function.prediction, function.release) == expected
 
     @property
     def next_deadline(self) -> float:
         """The monotonic time at which `release_due` has work, or infinity."""
-        return min((running.held.until for running in self._running.values() if running.held), default=math.inf)
+        return min((activation.held_until for activation in self._running.values()), default=math.inf)
 
     def release_due(self, *, everything: bool = False) -> list[AttemptSettled]:
         """Return the commands for the results that have been held for too long, or for all."""
-        now = math.inf if everything else self._clock.monotonic()
-        commands = []
-        for running in self._running.values():
-            if running.held is not None and running.held.until <= now:
-                commands.append(self._command(running.held.success, running.held.prediction))
-                running.held = None
-        return commands
+        now = self._clock.monotonic()
+        held = [activation for activation in self._running.values() if activation.held_until < math.inf]
+        return [self._release(activation) for activation in held if everything or activation.held_until <= now]
 
-    def _command(self, success: Success, prediction: Prediction) -> AttemptSettled:
-        return replace(as_settled(success, **self._time.stamp()), prediction=prediction)
+    def _release(self, activation: _Activation) -> AttemptSettled:
+        activation.held_until = math.inf
+        return replace(as_settled(activation.success, **self._time.stamp()), prediction=activation.prediction)
