@@ -1,225 +1,238 @@
-"""Async flows through the library, compared with DBOS on SQLite, with an app and with DAG flows.
+"""Async flows, compared with the previous release, with DAG flows, with Restate and with DBOS on SQLite.
 
-    python -m tests.bench.bench_async [speed] [children] [app] [history] [memory] [--rounds 5] [--waiting 20000]
+    python -m tests.bench.bench_async [PART …] [--systems library,restate] [--rounds 3] [--waiting 20000]
 
-Steps are async functions that add one, and every result is checked. Both systems have default settings and sync to
-disk. They take turns in each round, after one run of each flow, and the medians are reported.
+speed     a chain, a fan-out and concurrent runs, on all systems
+commits   the log entries and syncs of a sequential await
+memory    the memory of a waiting run
+children  child runs, through the library and on DBOS
+history   the cost of an await as the history grows to its limit
+idle      the CPU time of an idle app
+
+Steps are async functions that add one, and every result is checked. All systems have default settings and sync to
+disk. They take turns in each round, after one run of each flow, and the medians are reported. A system that is not
+installed is skipped.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import subprocess
-import sys
-import tempfile
+import signal
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from importlib.util import find_spec
+from collections import defaultdict
+from contextlib import ExitStack
 from itertools import pairwise
-from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
+import trio
+
+from graft.client import Client
 from graft.plan.calls import MAX_CALLS
 from graft.storage import LOCK, read_lock_owner
-from tests.bench.bench_deployed import CALLER, DBOS, GRAFT, memory_mib, run_batch
-from tests.bench.members import descendants
+from tests.bench.async_systems import SYSTEMS, Running, System, open_system, select_available
+from tests.bench.async_workloads import MARK_EVERY
+from tests.bench.bench_deployed import memory_mib
+from tests.bench.deployed_caller import STEPS
+from tests.bench.members import cpu_seconds, descendants
 
-MARK_EVERY: Final = 5000
 IDLE_SECONDS: Final = 30
-APP: Final = GRAFT | {"imports": "import graft\napp = graft.App('bench')", "flow": "app.flow"}
-WORKLOAD: Final = """\
-import asyncio
-import time
-{imports}
+PARKED_BATCH: Final = 200
 
-@{step}
-async def increment(number: int) -> int:
-    return number + 1
 
-@{flow}
-async def noop(number: int):
-    for _ in range(5):
-        number = await increment(number)
-    return number
+class Workload(NamedTuple):
+    title: str
+    flow: str
+    runs: int = 1  # concurrent
+    samples: int = 1  # per round
 
-@{flow}
-async def loop(number: int):
-    for _ in range(1000):
-        number = await increment(number)
-    return number
 
-@{flow}
-async def child(number: int):
-    return await increment(number)
-"""
-DBOS_ONLY: Final = """
-@DBOS.workflow()
-async def fan(number: int):
-    return number + sum(await asyncio.gather(*(increment(0) for _ in range(1000))))
-
-@DBOS.workflow()
-async def parent(number: int):
-    handles = [await DBOS.start_workflow_async(child, 0) for _ in range(1000)]
-    return number + sum([await handle.get_result() for handle in handles])
-
-@DBOS.workflow()
-async def gathering_parent(number: int):
-    return number + sum(await asyncio.gather(*(child(0) for _ in range(1000))))
-"""
-GRAFT_ONLY: Final = f"""
-@{{flow}}
-async def fan(number: int):
-    results = []
-
-    async def branch():
-        results.append(await increment(0))
-
-    async with graft.open_nursery() as nursery:
-        for _ in range(1000):
-            nursery.start_soon(branch)
-    return number + sum(results)
-
-@graft.flow
-async def parent(number: int):
-    handles = [await graft.astart(child, dict(number=0)) for _ in range(1000)]
-    return number + sum([await handle.result() for handle in handles])
-
-@graft.flow
-async def gathering_parent(number: int):
-    return number + sum(await asyncio.gather(*(graft.arun(child, dict(number=0)) for _ in range(1000))))
-
-@graft.task
-async def mark(number: int) -> int:
-    with open("marks", "a") as file:
-        print(time.monotonic(), file=file)
-    return number + 1
-
-@graft.flow
-async def longest(number: int):
-    for index in range({MAX_CALLS}):
-        number = await (increment if index % {MARK_EVERY} and index < {MAX_CALLS - 1} else mark)(number)
-    return number
-
-@graft.flow
-async def parked_async(number: int):
-    await increment(number)
-    return await graft.signal("go")
-
-@graft.flow
-async def parked_caller(number: int):
-    await increment(number)
-    awaited = await graft.astart(parked_async, dict(number=0), id="awaited")
-    return await awaited.result()
-
-@graft.flow
-def parked_dag(number: int):
-    incremented = increment(number)
-    return graft.signal("go").after(incremented)
-"""
-SPEED: Final = {
-    "A loop of 1,000 awaits": ("loop", 1, 1),
-    "A nursery of 1,000 steps": ("fan", 1, 2),
-    "200 concurrent runs of five steps": ("noop", 200, 2),
+CHAIN: Final = Workload("Chain of 100", "chain", samples=3)
+FAN_OUT: Final = Workload("Fan-out of 1,000", "fan")
+MANY_RUNS: Final = Workload("200 runs of five", "noop", runs=200)
+SPEED: Final = (CHAIN, FAN_OUT, MANY_RUNS)
+CHILDREN: Final = (
+    Workload("1,000 child runs, started and then awaited one by one", "parent"),
+    Workload("1,000 child runs, with `asyncio.gather`", "gathering_parent"),
+)
+TARGETS: Final = {
+    ("library", "old-library"): {CHAIN: 1.4, MANY_RUNS: 1.4},
+    ("deployed", "old-deployed"): {CHAIN: 1.4, MANY_RUNS: 1.4},
+    ("app", "dbos"): dict.fromkeys(SPEED, 1.0),
+    ("dag", "old-dag"): dict.fromkeys(SPEED, 1.0),
+    ("library", "restate"): dict.fromkeys(SPEED, 1.0),
+    ("deployed", "restate"): dict.fromkeys(SPEED, 1.0),
+    ("app", "restate"): {},
 }
-CHILDREN: Final = {
-    "1,000 child runs, started and then awaited one by one": ("parent", 1, 1),
-    "1,000 child runs, with `asyncio.gather`": ("gathering_parent", 1, 1),
-}
-"""The flow, the number of runs, and the target for the speed-up."""
-
-
-@contextmanager
-def open_caller(system: str) -> Iterator[tuple[subprocess.Popen[str], Path]]:
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        syntax = {"dbos": DBOS, "app": APP}.get(system, GRAFT)
-        source = WORKLOAD + (DBOS_ONLY if system == "dbos" else GRAFT_ONLY)
-        Path(directory, "workload.py").write_text(source.format_map(syntax))
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        with subprocess.Popen([sys.executable, str(CALLER), system], cwd=directory, **pipes) as caller:
-            yield caller, Path(directory)
+"""The speed-up that a system should reach over a baseline, for each workload that has a target."""
 
 
 def speed(options: argparse.Namespace) -> None:
-    compare_with_dbos(SPEED, options)
+    seconds = time_workloads(SPEED, select_available(options.systems), options.rounds)
+    print_header("System", f"{CHAIN.title} (ms per step)", f"{FAN_OUT.title} (steps/s)", f"{MANY_RUNS.title} (steps/s)")
+    for name, medians in seconds.items():
+        chain, *others = (medians[workload] / (workload.runs * STEPS[workload.flow]) for workload in SPEED)
+        print_row(SYSTEMS[name].title, f"{chain * 1000:.2f}", *(f"{1 / per_step:,.0f}" for per_step in others))
+    print_header("Speed-up", *(workload.title for workload in SPEED))
+    for (name, baseline), targets in TARGETS.items():
+        if name in seconds and baseline in seconds:
+            cells = [
+                format_speed_up(seconds[baseline][workload] / seconds[name][workload], targets.get(workload))
+                for workload in SPEED
+            ]
+            print_row(f"{SYSTEMS[name].title} over {SYSTEMS[baseline].title}", *cells)
 
 
 def children(options: argparse.Namespace) -> None:
-    compare_with_dbos(CHILDREN, options)
+    seconds = time_workloads(CHILDREN, select(options, "library", "dbos"), options.rounds)
+    for workload in CHILDREN:
+        cells = [f"{SYSTEMS[name].title} {medians[workload]:.2f} s" for name, medians in seconds.items()]
+        if len(seconds) == 2:
+            cells.append(f"speed-up {format_speed_up(seconds['dbos'][workload] / seconds['library'][workload], 1)}")
+        print(f"{workload.title}: {'; '.join(cells)}")
 
 
-def compare_with_dbos(workloads: dict[str, tuple[str, int, int]], options: argparse.Namespace) -> None:
+def time_workloads(workloads: tuple[Workload, ...], names: list[str], rounds: int) -> dict[str, dict[Workload, float]]:
+    """Return the median seconds of each system for each workload."""
+    flows = tuple(dict.fromkeys(["noop", *(workload.flow for workload in workloads)]))
+    samples = defaultdict(list)
     with ExitStack() as stack:
-        callers = [
-            stack.enter_context(open_caller(name))[0] for name in ("graft", "dbos")[: 1 + bool(find_spec("dbos"))]
-        ]
-        for title, (flow, count, target) in workloads.items():
-            rounds = [[run_batch(caller, flow, count)[0] for caller in callers] for _ in range(options.rounds + 1)]
-            own, *other = map(median, zip(*rounds[1:], strict=True))
-            compared = "".join(f"; DBOS {dbos:.2f} s; speed-up {dbos / own:.2f} (target {target})" for dbos in other)
-            print(f"{title}: {own:.2f} s{compared}")
+        systems = {}
+        for name in names:
+            systems[name] = stack.enter_context(open_system(SYSTEMS[name], flows))
+            for flow in flows:
+                systems[name].time_runs(flow)
+        for workload in workloads:
+            for index in range(rounds):
+                # Reversing the order shares out the effect of work that a system does after its turn.
+                for name in reversed(names) if index % 2 else names:
+                    systems[name].time_runs("noop")  # restarts whatever stopped while the system was idle
+                    for _ in range(workload.samples):
+                        samples[name, workload].append(systems[name].time_runs(workload.flow, workload.runs))
+    return {name: {workload: median(samples[name, workload]) for workload in workloads} for name in names}
 
 
-def app(options: argparse.Namespace) -> None:
-    with open_caller("app") as (in_app, directory):
-        with open_caller("graft") as (in_library, _):
-            for title, (flow, count, _) in SPEED.items():
-                callers = (in_app, in_library)
-                rounds = [[run_batch(caller, flow, count)[0] for caller in callers] for _ in range(options.rounds + 1)]
-                own, library = map(median, zip(*rounds[1:], strict=True))
-                print(f"{title}: app {own:.2f} s; library {library:.2f} s; ratio {library / own:.2f} (target 0.8)")
-        time.sleep(IDLE_SECONDS / 3)  # the engine finishes its checkpoints
-        pids = list(descendants(os.getpid()))
-        assert read_lock_owner(directory / ".graft" / LOCK).pid in pids, "the daemon is not measured"
-        before = cpu_seconds(pids)
-        time.sleep(IDLE_SECONDS)
-        share = (cpu_seconds(pids) - before) / IDLE_SECONDS
-    print(f"An idle app, with its daemon and helpers ({len(pids)} processes): {share:.2%} of a core (target 1%)")
+def commits(options: argparse.Namespace) -> None:
+    """Subtract a run with one await from a run with 1,000, which leaves the cost of the additional awaits."""
+    awaits = STEPS["loop"] - STEPS["child"]
+    print_header("Per sequential await (target 1.05)", "Log entries", "Log syncs")
+    for name in select(options, "deployed", "old-deployed"):
+        with open_system(SYSTEMS[name], ("child", "loop")) as system:
+            system.time_runs("child")
+            fixed = count_commits(system, "child")
+            total = count_commits(system, "loop")
+        cells = [f"{(long - short) / awaits:.3f}" for long, short in zip(total, fixed, strict=True)]
+        print_row(SYSTEMS[name].title, *cells)
 
 
-def cpu_seconds(pids: list[int]) -> float:
-    """Return the user and system time that processes have used."""
-    rows = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
-    return sum(int(row[11]) + int(row[12]) for row in rows) / os.sysconf("SC_CLK_TCK")
+def count_commits(system: Running, flow: str) -> tuple[float, float]:
+    """Return the log entries and syncs of one run. A member syncs its log once per write batch."""
+
+    async def read_counters() -> tuple[float, float]:
+        async with Client(system.address) as client:
+            status = await client.status()
+        return status.last_index, status.metrics["graft_turn_entries_count"]
+
+    entries_before, syncs_before = trio.run(read_counters)
+    system.time_runs(flow)
+    entries, syncs = trio.run(read_counters)
+    return entries - entries_before, syncs - syncs_before
+
+
+def memory(options: argparse.Namespace) -> None:
+    names = select(options, "library", "old-library", "dag", "old-dag")
+    kib = {name: measure_waiting_kib(SYSTEMS[name], "parked", options.waiting) for name in names}
+    print_header(f"{options.waiting:,} runs that wait for a signal", "KiB per run")
+    for name in names:
+        print_row(SYSTEMS[name].title, f"{kib[name]:.1f}")
+    print()
+    for name, baseline, limit in [("library", "old-library", 1), ("dag", "old-dag", 1), ("library", "dag", 2)]:
+        if name in kib and baseline in kib:
+            ratio = kib[name] / kib[baseline]
+            print(f"{SYSTEMS[name].title} relative to {SYSTEMS[baseline].title}: {ratio:.2f} (at most {limit})")
+    if "library" in kib:
+        caller = measure_waiting_kib(SYSTEMS["library"], "parked_caller", options.waiting)
+        print(f"Waiting for another run: {caller:.1f} KiB; ratio to a signal {caller / kib['library']:.2f} (at most 2)")
+
+
+def measure_waiting_kib(system: System, flow: str, count: int) -> float:
+    """Return the memory that each further waiting run adds."""
+    batches = max(1, count // PARKED_BATCH)
+    with open_system(system._replace(runner="park")) as running:
+        running.time_runs(flow, PARKED_BATCH)
+        before = memory_mib()
+        for _ in range(batches):
+            running.time_runs(flow, PARKED_BATCH)
+        return (memory_mib() - before) * 1024 / (batches * PARKED_BATCH)
 
 
 def history(options: argparse.Namespace) -> None:
-    with open_caller("graft") as (caller, directory):
-        run_batch(caller, "longest", 1)
-        marks = map(float, (directory / "marks").read_text().split())
+    with open_system(SYSTEMS["library"]) as system:
+        system.time_runs("longest")
+        marks = map(float, (system.code / "marks").read_text().split())
         costs = [f"{(end - start) * 1000 / MARK_EVERY:.2f}" for start, end in pairwise(marks)]
     print(f"A loop of {MAX_CALLS:,} awaits, in ms per step for each {MARK_EVERY:,}: {', '.join(costs)}")
 
 
-def memory(options: argparse.Namespace) -> None:
-    kib = {}
-    for kind in ("dag", "async", "caller"):
-        with open_caller("park") as (caller, _):
-            run_batch(caller, f"parked_{kind}", 200)
-            before = memory_mib()
-            for _ in range(options.waiting // 200):
-                run_batch(caller, f"parked_{kind}", 200)
-            kib[kind] = (memory_mib() - before) * 1024 / options.waiting
-    ratio = f"ratio {kib['async'] / kib['dag']:.2f} (target 2)"
-    print(f"{options.waiting:,} waiting runs, in KiB each: {kib['async']:.1f}; DAG runs {kib['dag']:.1f}; {ratio}")
-    print(
-        f"Waiting for another run: {kib['caller']:.1f}; ratio to a signal {kib['caller'] / kib['async']:.2f} (target 2)"
-    )
+def idle(options: argparse.Namespace) -> None:
+    with open_system(SYSTEMS["app"]) as system:
+        for workload in SPEED:
+            system.time_runs(workload.flow, workload.runs)
+        time.sleep(IDLE_SECONDS / 3)  # the engine finishes its checkpoints
+        pids = descendants(os.getpid())
+        assert read_lock_owner(system.code / ".graft" / LOCK).pid in pids, "the daemon is not measured"
+        before = sum(map(cpu_seconds, pids))
+        time.sleep(IDLE_SECONDS)
+        share = (sum(map(cpu_seconds, pids)) - before) / IDLE_SECONDS
+    print(f"An idle app, with its daemon and helpers ({len(pids)} processes): {share:.2%} of a core (target 1%)")
+
+
+def select(options: argparse.Namespace, *names: str) -> list[str]:
+    """Return those of a part's systems that were requested and can run."""
+    return select_available([name for name in names if name in options.systems])
+
+
+def format_speed_up(ratio: float, target: float | None) -> str:
+    if target is None:
+        return f"{ratio:.2f}"
+    return f"{ratio:.2f} (target {target:g}{', missed' if ratio < target else ''})"
+
+
+def print_header(*titles: str) -> None:
+    print()
+    print_row(*titles)
+    print_row("---", *["---:"] * (len(titles) - 1))
+
+
+def print_row(*cells: str) -> None:
+    print(f"| {' | '.join(cells)} |", flush=True)
+
+
+def parse_systems(text: str) -> list[str]:
+    names = text.split(",")
+    if unknown := set(names) - SYSTEMS.keys():
+        raise argparse.ArgumentTypeError(f"no system {', '.join(sorted(unknown))}; there are {', '.join(SYSTEMS)}")
+    return [name for name in SYSTEMS if name in names]
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (speed, children, app, history, memory)}
+    parts = {part.__name__: part for part in (speed, commits, memory, children, history, idle)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--systems", type=parse_systems, default=list(SYSTEMS), help=f"some of {', '.join(SYSTEMS)}")
+    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--waiting", type=int, default=20_000, help="the number of waiting runs")
     options = parser.parse_args()
     if unknown := set(options.parts) - parts.keys():
         parser.error(f"no part {', '.join(sorted(unknown))}; there are {', '.join(parts)}")
+    if options.rounds < 1:
+        parser.error("--rounds must be at least 1")
     for variable in [variable for variable in os.environ if variable.startswith("GRAFT_")]:
         del os.environ[variable]
+    # Without cached bytecode, every process of the extracted release would compile its imports.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwinding stops the servers
     for name in options.parts or parts:
         parts[name](options)
 

@@ -104,10 +104,11 @@ def memory_mib() -> float:
 
 
 @contextmanager
-def open_servers(system: System, directory: Path) -> Iterator[str]:
-    """Start the members, deploy both flows, and yield the addresses."""
-    addresses = dict(zip("abc", free_addresses(system.members), strict=False))
-    servers, graft = ",".join(addresses.values()), [system.python, "-m", "graft"]
+def open_servers(python: list[str], members: int, directory: Path, flows: tuple[str, ...]) -> Iterator[str]:
+    """Start the members with the command `python`, deploy flows of `code/workload.py`, and yield the addresses."""
+    addresses = dict(zip("abc", free_addresses(members), strict=False))
+    servers = ",".join(addresses.values())
+    graft = [*python, "-m", "graft"]
     with ExitStack() as stack:
         for name, address in addresses.items():
             command = [*graft, "serve", "--plaintext", "--stop-at-eof", "--name", name, "--listen", address]
@@ -116,7 +117,7 @@ def open_servers(system: System, directory: Path) -> Iterator[str]:
             member = stack.enter_context(subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE))
             stack.callback(member.kill)
         trio.run(wait_for_members, list(addresses.values()))
-        for flow in ("waiting", "noop"):
+        for flow in flows:
             command = [*graft, "deploy", f"workload.py:{flow}", "--server", servers]
             deployed = subprocess.run(command, cwd=directory / "code", capture_output=True, text=True)
             assert deployed.returncode == 0, deployed.stderr
@@ -150,7 +151,8 @@ def measure(system: System, counts: list[int], rounds: int) -> Iterator[tuple[in
         (code / "workload.py").write_text(WORKLOAD.format_map(system.syntax))
         command = [system.python, str(CALLER), "dbos" if system.syntax is DBOS else "graft"]
         if system.members:
-            command.append(stack.enter_context(open_servers(system, directory)))
+            servers = open_servers([system.python], system.members, directory, ("waiting", "noop"))
+            command.append(stack.enter_context(servers))
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         caller = stack.enter_context(subprocess.Popen(command, cwd=code, **pipes))
         run_batch(caller, "waiting", 1)

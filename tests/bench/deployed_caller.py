@@ -1,4 +1,4 @@
-"""The calling program of benchmarks: `deployed_caller.py graft|app|dbos|park [SERVERS]`, in the workload's directory.
+"""The calling program of benchmarks: `deployed_caller.py RUNNER [SERVERS]`, in the workload's directory.
 
 For each input line `FLOW COUNT`, it runs the flow COUNT times concurrently, checks the results, and prints the seconds.
 With `app`, it enters the workload's app. With `park`, it leaves each run once that waits for the signal `go`,
@@ -10,10 +10,10 @@ import asyncio
 import os
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from importlib import import_module
 
-STEPS = {"waiting": 3, "noop": 5, "loop": 1000, "fan": 1000, "longest": 50_000}
+STEPS = {"waiting": 3, "child": 1, "noop": 5, "chain": 100, "loop": 1000, "fan": 1000, "longest": 50_000}
 STEPS |= {"parent": 1000, "gathering_parent": 1000}
 
 
@@ -35,6 +35,11 @@ def dbos_runner():
     return lambda flow, number: getattr(workload, flow)(number)
 
 
+def restate_runner(client):
+    workload = import_module("workload")
+    return lambda flow, number: client.service_call(getattr(workload, flow), number)
+
+
 def park_runner():
     import graft
 
@@ -50,10 +55,22 @@ def park_runner():
     return park
 
 
+RUNNERS = {
+    "graft": graft_runner,
+    "app": graft_runner,
+    "dbos": dbos_runner,
+    "restate": restate_runner,
+    "park": park_runner,
+}
+
+
 async def main(system, *arguments):
-    run = {"graft": graft_runner, "app": graft_runner, "dbos": dbos_runner, "park": park_runner}[system](*arguments)
-    async with import_module("workload").app if system == "app" else nullcontext():
-        await run_batches(run)
+    async with AsyncExitStack() as stack:
+        if system == "app":
+            await stack.enter_async_context(import_module("workload").app)
+        elif system == "restate":
+            arguments = [await stack.enter_async_context(import_module("restate").create_client(*arguments))]
+        await run_batches(RUNNERS[system](*arguments))
 
 
 async def run_batches(run):

@@ -1,0 +1,119 @@
+"""The systems that `bench_async` compares, and how to start each of them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import pytest
+
+from tests.bench import async_workloads, restate_server
+from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_batch
+from tests.bench.members import descendants
+from tests.chaos.fleet import ROOT
+from tests.compatibility.releases import PREVIOUS, check_out
+from tests.support.waiting import until_sync
+
+
+class System(NamedTuple):
+    title: str
+    source: str  # of workload.py
+    runner: str = "graft"  # the first argument of deployed_caller.py
+    is_deployed: bool = False
+    release: str = ""  # empty for this checkout
+
+
+SYSTEMS: Final = {
+    "library": System("Library", async_workloads.ASYNC),
+    "old-library": System(f"Library at {PREVIOUS}", async_workloads.ASYNC, release=PREVIOUS),
+    "deployed": System("Deployed", async_workloads.ASYNC, is_deployed=True),
+    "old-deployed": System(f"Deployed at {PREVIOUS}", async_workloads.ASYNC, is_deployed=True, release=PREVIOUS),
+    "restate": System("Restate", async_workloads.RESTATE, "restate"),
+    "app": System("App", async_workloads.APP, "app"),
+    "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
+    "dag": System("DAG", async_workloads.DAG),
+    "old-dag": System(f"DAG at {PREVIOUS}", async_workloads.DAG, release=PREVIOUS),
+}
+"""In the order of their turns, so that systems that are compared run close together."""
+
+
+class Running(NamedTuple):
+    """A started system, with the program that calls its flows."""
+
+    caller: subprocess.Popen[str]
+    code: Path
+    address: str  # of the server, if there is one
+
+    def time_runs(self, flow: str, count: int = 1) -> float:
+        """Return the seconds that concurrent runs of a flow take. The caller checks their results."""
+        return run_batch(self.caller, flow, count)[0]
+
+
+def select_available(names: list[str]) -> list[str]:
+    """Return the systems that can run here, and print how to get the others."""
+    available = []
+    for name in names:
+        if problem := _find_problem(SYSTEMS[name]):
+            print(f"Skipping {SYSTEMS[name].title}: {problem}")
+        else:
+            available.append(name)
+    return available
+
+
+def _find_problem(system: System) -> str:
+    if system.runner == "dbos" and not find_spec("dbos"):
+        return "use `nox -s bench`, or install it with `pip install dbos`"
+    if system.runner == "restate" and not restate_server.is_installed():
+        return f"use `nox -s bench`, or install it with `{restate_server.INSTALL}`"
+    if system.release:
+        with tempfile.TemporaryDirectory() as directory:
+            try:
+                check_out(system.release, Path(directory))
+            except pytest.skip.Exception as reason:
+                return str(reason)
+    return ""
+
+
+@contextmanager
+def open_system(system: System, flows: tuple[str, ...] = ()) -> Iterator[Running]:
+    """Start a system in an empty directory, deploying `flows` if it needs that. On exit, wait until it has stopped."""
+    others = set(descendants(os.getpid()))
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        code = directory / "code"
+        code.mkdir()
+        python = _write_workload(system, code, directory / "release")
+        address = ""
+        if system.is_deployed:
+            address = stack.enter_context(open_servers(python, 1, directory, flows))
+        elif system.runner == "restate":
+            address = stack.enter_context(restate_server.open_restate(code, directory))
+        command = [*python, str(CALLER), system.runner, *filter(None, [address])]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        caller = stack.enter_context(subprocess.Popen(command, cwd=code, **pipes))
+        yield Running(caller, code, address)
+        processes = set(descendants(os.getpid())) - others
+    until_sync(lambda: not any(map(is_running, processes)))
+
+
+def _write_workload(system: System, code: Path, release_directory: Path) -> list[str]:
+    """Write `workload.py`, extract the system's release, and return the command that runs Python with it."""
+    python = [sys.executable]
+    root = ROOT
+    if system.release:
+        command = check_out(system.release, release_directory)
+        python = command[: command.index(sys.executable) + 1]
+        root = release_directory
+    source = system.source
+    if system.runner not in ("dbos", "restate"):
+        # Each process that imports the workload checks that it runs the intended version.
+        source += f"\nassert graft.__path__ == [{str(root / 'graft')!r}], graft.__path__\n"
+    (code / "workload.py").write_text(source)
+    return python
