@@ -153,6 +153,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     ):
         yield name, REQUEST_METHODS[name].request(run_id=run_id, path=path)
     yield "ResolveAlias", pb.AliasRequest(alias="cart", answer_id="1")
+    yield "WaitMany", pb.WaitManyRequest(run_ids=["failed", "live"], log_run_ids=["live"])
     yield "Step", pb.StepRequest(run_id="live", path="each[1]")
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
     for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts", "Published", "ReadStream"):

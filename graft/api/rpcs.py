@@ -51,6 +51,7 @@ RPCS: Final = {
     "published": Rpc("Workflows", "Published", since=ASYNC_FLOWS_SINCE),
     "stream_page": Rpc("Workflows", "ReadStream", since=ASYNC_FLOWS_SINCE),
     "reply": Rpc("Workflows", "Reply", since=ASYNC_FLOWS_SINCE),
+    "wait_many": Rpc("Workflows", "WaitMany", since=PEERS_SINCE),
     "log_slices": Rpc("Workflows", "SliceLogs"),
     "artifacts": Rpc("Workflows", "Artifacts"),
     "inbox": Rpc("Workflows", "Inbox"),

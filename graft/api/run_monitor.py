@@ -16,7 +16,7 @@ import trio
 from attrs import Factory, define
 
 from graft.api.protocol import RunReader
-from graft.api.runs import RunSummary
+from graft.api.runs import RunOutcome, RunSummary
 from graft.errors import UnknownRun
 from graft.statuses import FINAL
 
@@ -36,16 +36,29 @@ class _Wait:
 
 
 class RunMonitor:
-    """The waits for the runs of one service. `watch` returns when a run has finished, and polls run in `nursery`."""
+    """The waits for the runs of one service. `watch` returns when a run has finished, and polls run in `nursery`.
 
-    def __init__(self, reader: RunReader, watch: Callable[[str], Awaitable[object]], nursery: trio.Nursery) -> None:
+    `wait_in_batch` is tried before a watch, and needs no stream. It returns None if it gives up.
+    """
+
+    def __init__(
+        self,
+        reader: RunReader,
+        watch: Callable[[str], Awaitable[object]],
+        nursery: trio.Nursery,
+        wait_in_batch: Callable[[str], Awaitable[RunOutcome | None]] | None = None,
+    ) -> None:
+        self._wait_in_batch = wait_in_batch
         self._reader, self._watch, self._nursery = reader, watch, nursery
         self._lasting, self._brief = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_WATCHES)
         self._waits: dict[_Wait, None] = {}  # in order of arrival
         self._is_polling = False
 
-    async def wait(self, run_id: str, waiting: str | None = None) -> RunSummary | None:
-        """Return the run once its `waiting` differs from the given one, or None once it has finished or is gone."""
+    async def wait(self, run_id: str, waiting: str | None = None) -> RunSummary | RunOutcome | None:
+        """Return the run once its `waiting` differs from the given one.
+
+        Once it has finished or is gone, return its outcome if a batch has reported that, or else None.
+        """
         wait = _Wait(run_id, waiting)
         self._waits[wait] = None
         if not self._is_polling:
@@ -53,6 +66,11 @@ class RunMonitor:
             self._nursery.start_soon(self._poll)
         try:
             with wait.scope:
+                if waiting is None and self._wait_in_batch is not None:
+                    wait.is_watched = True
+                    if outcome := await self._wait_in_batch(run_id):
+                        return outcome
+                    wait.is_watched = False
                 if waiting is None and not self._lasting.value and self._brief.value:
                     with trio.move_on_after(POLL_SECONDS):
                         await self._watch_with(self._brief, wait)

@@ -309,6 +309,33 @@ class RunView(RunSummary):
         return INTERRUPTED if self.is_interrupted and step.status in ("running", "cancelling") else step.status
 
 
+MAX_AWAITED_RUNS: Final = 1000
+"""The number of ids in one call of `Client.wait_many`."""
+
+
+@frozen
+class RunOutcome:
+    """A run that `Client.wait_many` has waited for.
+
+    Attributes:
+        is_finished: True if the run has finished or does not exist. Otherwise it may have log lines.
+        has_outputs: True if the run has succeeded, and the other fields describe it. False if it takes `Client.get` to
+            learn more: the run has not succeeded, its outputs are large, or there may be a warning about its signals.
+        outputs: The outputs in stored form, with their type hints.
+        flow_base: As in `RunView`.
+        may_have_pickles: True if the flow may return pickled values.
+        is_log_empty: As in `RunView`.
+    """
+
+    run_id: str
+    is_finished: bool = True
+    has_outputs: bool = False
+    outputs: Any = None
+    flow_base: str = ""
+    may_have_pickles: bool = False
+    is_log_empty: bool = False
+
+
 @frozen
 class ArtifactView:
     """A file that a step stored.

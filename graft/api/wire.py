@@ -45,6 +45,7 @@ from graft.api.runs import (
     InboxItem,
     Inputs,
     MapView,
+    RunOutcome,
     RunSummary,
     RunView,
     StepProgress,
@@ -84,6 +85,7 @@ RECORDS: Final[tuple[type, ...]] = (
     QuotaView,
     CallView,
     *(PublishedView, ReplyView, StreamItem, StreamPage),
+    RunOutcome,
 )
 
 

@@ -70,6 +70,7 @@ from graft.api.runs import (
     EventView,
     InboxItem,
     MapView,
+    RunOutcome,
     RunSummary,
     RunView,
     StepProgress,
@@ -527,6 +528,18 @@ class Client:
             view = await self.get(run_id)
             if view.status in FINAL or view.waiting is not None:
                 return view
+
+    @remote
+    async def wait_many(
+        self, run_ids: Sequence[str], wait_seconds: float = 0.0, *, log_run_ids: Sequence[str] = ()
+    ) -> Sequence[RunOutcome]:
+        """Return the outcomes of those of up to 1000 runs that have finished, with their outputs.
+
+        Args:
+            run_ids: The ids of the runs. Aliases are not resolved.
+            wait_seconds: How long to wait (at most 60) if there is no outcome. A blocked run does not end the wait.
+            log_run_ids: Further runs, which are also reported as soon as they may have log lines.
+        """
 
     async def _watch_until_end(self, run_id: str) -> None:
         with suppress(UnknownRun):  # the member may be lagging; `get` makes it catch up

@@ -92,10 +92,10 @@ class FingerprintFiles:
         except (OSError, ValueError):
             return Fingerprint(b"", {})
 
-    def write(self, run_id: str, fingerprint: Fingerprint, *, is_inherited: bool = False) -> None:
+    def write(self, run_id: str, fingerprint: Fingerprint, *, sync: bool = True) -> None:
         """Store a fingerprint. Only the file's existence has to survive a power loss. Raises StorageError.
 
-        One that `is_inherited` can be copied from the run's starter again, so it is synced only before a removal.
+        Without `sync`, it is synced by the next call of that method, or before a removal.
         """
         path = self._path(run_id)
         is_new = not path.exists()
@@ -103,8 +103,15 @@ class FingerprintFiles:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             path.write_bytes(msgspec.msgpack.encode(fingerprint))
             self._has_unsynced |= is_new
-            if not is_inherited:
-                self._sync()
+        except OSError as error:
+            raise translate(error, self._directory.parent) from error
+        if sync:
+            self.sync()
+
+    def sync(self) -> None:
+        """Make all new fingerprints durable. Raises StorageError."""
+        try:
+            self._sync()
         except OSError as error:
             raise translate(error, self._directory.parent) from error
 

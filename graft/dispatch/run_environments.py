@@ -169,7 +169,8 @@ class RunEnvironments(Stage, MemberObserver):
             self._inherited[run.id] = environment
         if fingerprint is not None:
             try:
-                self._fingerprints.write(run.id, fingerprint, is_inherited=True)
+                # It can be copied from the starter again after a power loss.
+                self._fingerprints.write(run.id, fingerprint, sync=False)
             except StorageError as error:
                 log.warning("the environment of run %s was not recorded: %s", run.id, error.message)
 
@@ -212,10 +213,14 @@ class RunEnvironments(Stage, MemberObserver):
                 caller = fingerprint.with_directory(caller)
             # The runs that share a salt inherited it, so one warning about a changed environment covers them all.
             salt = fingerprint.salt if fingerprint is not None and operation != "start" else b""
-            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None))
+            self._store(root, _Binding(caller), Fingerprint.of(caller, salt or None), sync=operation != "start")
         self._orphans.discard(root)
         self._requests[root] = trio.Event()
         try:
+            if caller is not None and operation == "start":
+                # Concurrent starts write their fingerprints meanwhile, and share one sync.
+                await trio.lowlevel.cancel_shielded_checkpoint()
+                self._fingerprints.sync()
             yield
         except GraftError:
             if was_orphan:
@@ -260,13 +265,15 @@ class RunEnvironments(Stage, MemberObserver):
         """
         return (self.runs_schedules or bool(run.starter)) and self._has_server_environment(root_run_id(run.id))
 
-    def _store(self, run_id: str, binding: _Binding | None, fingerprint: Fingerprint | None) -> None:
+    def _store(
+        self, run_id: str, binding: _Binding | None, fingerprint: Fingerprint | None, *, sync: bool = True
+    ) -> None:
         if binding is None:
             self._bindings.pop(run_id, None)
         if fingerprint is None:
             self._fingerprints.remove(run_id)
         else:
-            self._fingerprints.write(run_id, fingerprint)
+            self._fingerprints.write(run_id, fingerprint, sync=sync)
         if binding is not None:
             self._bindings[run_id] = binding
 

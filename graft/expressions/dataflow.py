@@ -19,6 +19,7 @@ from graft.expressions.dates import COMPARISONS
 from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
 from graft.plan.actions import Action, FlowAction, GroupAction, PythonAction, ValueAction, evaluated_fields
+from graft.plan.calls import is_async
 from graft.plan.python_types import ITERATED, KEYS, ValuePath
 from graft.plan.validators import is_validator, validator_name
 
@@ -82,6 +83,11 @@ def uses_pickle(plan: Plan) -> bool:
     """Return whether any task of a plan may return pickled values. Other plans never load one."""
     nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
     return any(step and getattr(step.action, "pickle", False) for node in nodes for step in (node, node.check))
+
+
+def may_return_pickles(plan: Plan) -> bool:
+    """Return whether the outputs of a plan may have pickled values. The tasks of an async flow are not in its plan."""
+    return is_async(plan.root) or uses_pickle(plan)
 
 
 class _Site(NamedTuple):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import pickle
+import secrets
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,13 +22,14 @@ MAX_ENGINES: Final = 3  # that may exit during one call
 
 @contextmanager
 def transfer_directory() -> Iterator[Path]:
-    """Yield a private directory for the payloads of one call."""
-    directory = tempfile.mkdtemp(prefix="graft-")
+    """Yield an unguessable path for the payloads of one call. Most have none, so see `create_transfer_directory`."""
+    directory = Path(tempfile.gettempdir(), f"graft-{secrets.token_hex(16)}")
     try:
-        yield Path(directory)
+        yield directory
     finally:
         try:
-            os.rmdir(directory)
+            with suppress(FileNotFoundError):
+                os.rmdir(directory)
         except OSError:
             complete(BLOCKING.compute(lambda: shutil.rmtree(directory, ignore_errors=True)))
 

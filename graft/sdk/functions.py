@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 from uuid import UUID
 
@@ -35,7 +36,7 @@ from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
 from graft.sdk.messages import AliasStart, Program
-from graft.sdk.params import prepare_params
+from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.worker.python.current_step import calling_run
@@ -408,8 +409,9 @@ async def _load(
             if not is_awaited:
                 location = await confine(waiter, location, given)
             if location.is_remote or os.path.isdir(location.data):  # noqa: ASYNC240 - one stat
-                return await call(waiter, location, "deployed", flow, run_id), None, location
-    loaded = await waiter.compute(lambda: load_flow(flow))
+                look_up = partial(call, waiter, location, "deployed", flow, run_id)
+                return await waiter.share((location, flow, run_id), look_up), None, location
+    loaded = await waiter.share(id(flow), lambda: waiter.compute(lambda: load_flow(flow)))
     if loaded.location_arguments is not None:
         location = locate_app_file(loaded.program, loaded.location_arguments, given)
     if not is_awaited:
@@ -458,7 +460,9 @@ async def _prepare(
 
     async def submit() -> None:
         with transfer_directory() as uploads:
-            sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
+            sent = prepare_plain_params(program, flow, params)
+            if sent is None:
+                sent = await waiter.compute(lambda: prepare_params(program, flow, params, uploads))
             if sent.error is not None and (is_new or not await _exists(waiter, location, run_id)):
                 raise sent.error
             values = sent.params
@@ -547,7 +551,8 @@ async def _run(
     location = handle._location
     try:
         await submit()
-        return await handle._result(None, resume=not location.is_remote)
+        is_new_app_run = handle._is_app and name.is_generated  # No process that exits interrupts it.
+        return await handle._result(None, resume=not (location.is_remote or is_new_app_run))
     except (Exception, GeneratorExit):
         raise
     except BaseException as interruption:  # Ctrl-C, or the cancellation of either event loop

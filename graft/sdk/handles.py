@@ -19,7 +19,7 @@ from graft.app.flows.values import payload_store
 from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
-from graft.plan.tags import escape
+from graft.plan.tags import escape, has_tags
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
@@ -27,7 +27,7 @@ from graft.sdk.calls import call, transfer_directory
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
 from graft.sdk.results import ResultType, import_result_module, restore_exception
-from graft.sdk.waiters import BLOCKING, Waiter, complete
+from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import Decoder
 from graft.values.json_data import to_json
@@ -93,6 +93,9 @@ class AsyncRun(Generic[R]):
             outcome = await self._call("result", self.id, seconds, printed, downloads, resume)
             if isinstance(outcome, Failure):
                 raise await self._waiter.compute(lambda: self._with_cause(outcome))
+            has_annotations = self._flow is not None and not self._flow.result_type.is_exact  # They may run validators.
+            if not has_annotations and is_small_json(outcome.stored) and not has_tags(outcome.stored):
+                return self._decode(outcome)
             return await self._waiter.compute(lambda: self._decode(outcome))
 
     def _decode(self, outputs: Outputs) -> Any:

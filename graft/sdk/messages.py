@@ -103,6 +103,11 @@ class Failure:
     base: Path
 
 
+def create_transfer_directory(path: Path) -> None:
+    """Create the directory for the payloads of a call, which only this user can read. A repeated call finds it."""
+    path.mkdir(mode=0o700, exist_ok=True)
+
+
 @lru_cache(16)
 def _load_program(data: bytes) -> Program:
     return Program(*pickle.loads(data))

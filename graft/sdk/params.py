@@ -25,7 +25,8 @@ from graft.plan.python_types import STORED_AS, class_kind, field_values, is_arra
 from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import escape, escape_input, has_tags
 from graft.plan.validators import validated_params
-from graft.sdk.messages import Program
+from graft.sdk.messages import Program, create_transfer_directory
+from graft.sdk.waiters import is_small_json
 from graft.storage.blobs.payloads import BlobPayloads
 from graft.usercode.by_value.origins import is_importable
 from graft.usercode.losses import find_losses
@@ -76,9 +77,21 @@ def prepare_params(program: Program, flow: object, params: Mapping[str, Any] | N
     """Convert params for a flow object, path or name. Typed values go to `uploads`. Raises InvalidParams."""
     if params is not None and not isinstance(params, Mapping):
         raise InvalidParams(f"`params` must be a dict, not {type(params).__name__}")
+    create_transfer_directory(uploads)
     converted = convert_params(program, flow, params or {}, payload_store(uploads), checks_early=True)
     json_forms = {name: form for name, form in converted.forms.items() if name in converted.typed}
     return Submission(converted.forms | converted.typed, json_forms, converted.error)
+
+
+def prepare_plain_params(program: Program, flow: object, params: Mapping[str, Any] | None) -> Submission | None:
+    """Like `prepare_params`, but never block. Return None if that takes files, the user's validators or much work."""
+    given = {} if params is None else params
+    if not is_small_json(given) or validated_params(program.plan.root):
+        return None
+    converted = convert_params(program, flow, given, None, checks_early=True)
+    if converted.typed:
+        return None
+    return Submission(converted.forms, {}, converted.error)
 
 
 def convert_params(

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import trio
-from attrs import Factory, define, evolve
+from attrs import define, evolve
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.interaction import WAIT_SECONDS, PublishedView, ReplyView, StreamPage
@@ -24,7 +24,7 @@ from graft.api.operations import Approve, Cancel, Operation, Reject, Request, Re
 from graft.api.protocol import Service
 from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
-from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunSummary, RunView
+from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start
 from graft.app.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
@@ -37,16 +37,18 @@ from graft.app.flows.values import download_payloads, earlier_params, load_param
 from graft.app.location import Location
 from graft.app.working_directory import directory_warnings
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
-from graft.expressions.dataflow import uses_pickle
+from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
 from graft.plan.spilled import is_spilled
+from graft.plan.tags import has_tags
 from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.sdk.adoption import adopt_runs
+from graft.sdk.batched_waits import BatchedWaits
 from graft.sdk.exceptions import RunBlocked, failure_of
-from graft.sdk.messages import AliasStart, Failure, Outputs, Program, ReplyKind
+from graft.sdk.messages import AliasStart, Failure, Outputs, Program, ReplyKind, create_transfer_directory
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft_dsl import Compiled
@@ -95,10 +97,22 @@ def _conflict(run_id: str, difference: str) -> RunConflict:
 
 @define
 class _Batch:
-    lock: trio.Lock = Factory(trio.Lock)
+    # It is set when the lookup in progress ends. A lock would release only one caller per scheduler tick.
+    running: trio.Event | None = None
     callers: int = 0
     started: int = 0  # the number of lookups so far
     latest: tuple[int, Any] = (0, None)  # the number of the last finished one, and its result or error
+
+    async def run(self, look_up: Callable[[], Awaitable[Any]]) -> None:
+        self.running = trio.Event()
+        self.started += 1
+        try:
+            self.latest = self.started, await look_up()
+        except GraftError as error:
+            self.latest = self.started, error
+        finally:
+            self.running.set()
+            self.running = None
 
 
 class _SharedLookups:
@@ -111,14 +125,10 @@ class _SharedLookups:
         batch = self._batches.setdefault(key, _Batch())
         batch.callers, outdated = batch.callers + 1, batch.started
         try:
-            async with batch.lock:
-                if batch.latest[0] <= outdated:
-                    batch.started += 1
-                    try:
-                        batch.latest = batch.started, await look_up()
-                    except GraftError as error:
-                        batch.latest = batch.started, error
-                outcome: T = batch.latest[1]
+            await trio.lowlevel.checkpoint()  # The other calls that are ready join the first lookup.
+            while batch.latest[0] <= outdated:
+                await (batch.run(look_up) if batch.running is None else batch.running.wait())
+            outcome: T = batch.latest[1]
         finally:
             batch.callers -= 1
             if not batch.callers:
@@ -155,7 +165,9 @@ class Session:
         self._resumed: set[str] = set()  # the runs whose descendants have yet to be resumed
         self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
-        self._monitor, self._lookups = RunMonitor(service, self._watch, nursery), _SharedLookups()
+        self._batches = BatchedWaits(service, nursery)
+        self._monitor = RunMonitor(service, self._watch, nursery, self._batches.wait)
+        self._lookups = _SharedLookups()
         self._starts, self._fetches = trio.Semaphore(MAX_STARTS), trio.Semaphore(MAX_FETCHES)
         self._resumes = trio.Semaphore(MAX_RESUMES)
         self._followers, self._polls = trio.Semaphore(MAX_WATCHES), trio.Semaphore(MAX_POLLS)
@@ -633,14 +645,21 @@ class Session:
         """
         if resume and seconds is not None:
             await self._resume(run_id)
+        outcome = None
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.relative_deadline = math.inf if seconds is None else max(0.0, seconds)
             if resume and seconds is None:
                 nursery.start_soon(self._resume_in_order, run_id)
             if printed is not None:
                 nursery.start_soon(self._follow_log, reply, run_id, printed)
-            await self._wait_until_finished(reply, run_id)
+            outcome = await self._wait_until_finished(reply, run_id)
             nursery.cancel_scope.cancel()
+        if outcome is not None and outcome.has_outputs:
+            if printed is not None and not outcome.is_log_empty:
+                async with self._fetches:
+                    await self._send_log(reply, run_id, printed, False)
+            return await self._outputs(outcome.outputs, outcome.flow_base, outcome.may_have_pickles, downloads)
+
         async with self._fetches:
             view = await self._service.get(run_id, brief=True)
             if printed is not None and not view.is_log_empty:
@@ -653,11 +672,18 @@ class Session:
             await reply("notice", f"warning: {view.signal_warning}")
         if view.status != "succeeded":
             return Failure(failure_of(view), view.exception, Path(view.flow_base))
+        stored = view.hinted_outputs or view.outputs
+        return await self._outputs(stored, view.flow_base, may_return_pickles(view.plan), downloads)
+
+    async def _outputs(self, stored: Any, base: str, may_unpickle: bool, downloads: Path | None) -> Outputs:
+        """Return the outputs of a run for the host, after fetching the payloads that they refer to."""
         payloads = downloads or Path(self._location.data, FILES)
-        async with self._fetches:
-            await download_payloads(self._service, view.outputs, payloads)
-        may_unpickle = uses_pickle(view.plan) or is_async(view.plan.root)  # it returns pickles only if a task does
-        return Outputs(view.hinted_outputs or view.outputs, payloads, Path(view.flow_base), may_unpickle)
+        if has_tags(stored):
+            if downloads is not None:
+                create_transfer_directory(downloads)
+            async with self._fetches:
+                await download_payloads(self._service, stored, payloads)
+        return Outputs(stored, payloads, Path(base), may_unpickle)
 
     async def _resume_in_order(self, run_id: str) -> None:
         """Resume a run in the background, so that a burst of waits delays neither other calls nor other results."""
@@ -667,7 +693,10 @@ class Session:
     async def _follow_log(self, reply: Reply, run_id: str, printed: Counter[str]) -> None:
         await trio.sleep(FOLLOW_SECONDS)
         async with self._followers:
-            await self._send_log(reply, run_id, printed, True)
+            # Following costs a stream and a poll for each run, and many runs print nothing.
+            outcome = await self._batches.wait(run_id, for_log=True)
+            if outcome is None or not outcome.is_log_empty:
+                await self._send_log(reply, run_id, printed, True)
 
     async def _send_log(self, reply: Reply, run_id: str, printed: Counter[str], follow: bool) -> None:
         read: Counter[str] = Counter()
@@ -680,10 +709,10 @@ class Session:
                         printed[line.path] += 1
                         await reply("item", evolve(line, text=notice) if read[line.path] > MAX_PRINTED_LINES else line)
 
-    async def _wait_until_finished(self, reply: Reply, run_id: str) -> None:
+    async def _wait_until_finished(self, reply: Reply, run_id: str) -> RunOutcome | None:
         """Explain why the host is blocked. Raises RunBlocked if that is a failure, and not part of the flow."""
         waiting = None
-        while run := await self._monitor.wait(run_id, waiting):
+        while isinstance(run := await self._monitor.wait(run_id, waiting), RunSummary):
             if (waiting := run.waiting) is not None:
                 awaited = await self._resume_awaited(run_id) if run.awaited_run else []
                 if awaited is None:
@@ -696,6 +725,7 @@ class Session:
                     raise RunBlocked(item, self._location.flags)
                 own = blocked.get(run_id)
                 await reply("notice", f"run {run_id} is waiting: {waiting if own is None else own.ask}")
+        return run
 
     async def _resume_awaited(self, run_id: str) -> list[str] | None:
         """Return the ids of the runs that a blocked run waits for, or None after resuming one of them."""

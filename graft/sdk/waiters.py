@@ -12,9 +12,10 @@ import queue
 import sys
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
+from types import NoneType
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from graft.errors import GraftError
@@ -24,6 +25,8 @@ T = TypeVar("T")
 
 
 MAX_COMPUTATIONS: Final = 16  # at a time, because each may open files or start a compiler
+MAX_SMALL_PARTS: Final = 100
+MAX_SMALL_TEXT: Final = 10_000  # characters
 
 
 class Mailbox(NamedTuple):
@@ -39,6 +42,26 @@ class Waiter(Protocol):
 
     async def compute(self, function: Callable[[], T]) -> T:
         """Call a function that may block."""
+
+    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+        """Await a function, or take the result of a call with the same key that starts after this one."""
+
+
+def is_small_json(value: Any) -> bool:
+    """Return whether a value is plain JSON data that is cheaper to convert in place than with `Waiter.compute`."""
+    parts = [value]
+    for part in parts:
+        cls = type(part)
+        if cls in (list, dict):
+            if len(parts) + len(part) > MAX_SMALL_PARTS:
+                return False
+            parts += [*part, *part.values()] if cls is dict else part
+        elif cls is str:
+            if len(part) > MAX_SMALL_TEXT:
+                return False
+        elif cls not in (NoneType, bool, int, float):
+            return False
+    return True
 
 
 def complete(coroutine: Awaitable[T]) -> T:
@@ -74,6 +97,10 @@ class _Blocking:
         with self._slots:
             return function()
 
+    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+        """Share nothing, because the function runs in the caller's thread and may depend on it."""
+        return await function()
+
 
 class _EventLoop:
     def __init__(self) -> None:
@@ -82,6 +109,7 @@ class _EventLoop:
     def reset(self) -> None:
         self._lock, self._threads = threading.Lock(), 0
         self._jobs: deque[tuple[Callable[[], Any], Future[Any], Mailbox]] = deque()
+        self._shared: dict[Hashable, Future[Any]] = {}  # the calls that have yet to start, by event loop and key
 
     def mailbox(self) -> Mailbox:
         schedule: Callable[..., object]
@@ -123,6 +151,38 @@ class _EventLoop:
         finally:
             result.cancel()
         return result.result()
+
+    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+        """Share a call among the tasks that are ready at the same time. If it fails, each makes its own."""
+        loop: object
+        if is_trio():
+            import trio
+
+            loop = trio.lowlevel.current_trio_token()
+            sleep = trio.sleep
+        else:
+            import asyncio
+
+            loop = asyncio.get_running_loop()
+            sleep = asyncio.sleep  # type: ignore[assignment]
+
+        shared: Future[T] | None = self._shared.get((loop, key))
+        if shared is not None:
+            mailbox = self.mailbox()
+            shared.add_done_callback(mailbox.put)
+            await mailbox.get()
+            return await function() if shared.cancelled() else shared.result()
+
+        shared = self._shared[loop, key] = Future()
+        try:
+            try:
+                await sleep(0)
+            finally:
+                self._shared.pop((loop, key), None)
+            shared.set_result(await function())
+        finally:
+            shared.cancel()  # This has no effect if there is a result.
+        return shared.result()
 
     def _work(self) -> None:
         job = self._next_job()

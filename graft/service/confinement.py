@@ -32,6 +32,7 @@ QUALIFIED_FIELDS: Final = {
     "MomentView": ("run_id",),
     "ResourceView": ("name", "holders"),
     "RunCheck": ("run_id",),
+    "RunOutcome": ("run_id",),
     "RunOutline": ("view",),
     "RunSummary": _RUN,
     "RunView": (*_RUN, "plan", "hooks", "added", "templates"),

@@ -21,7 +21,9 @@ from attrs import evolve
 from graft.api import operations
 from graft.api.blob_fetch import Fetch, fetch_all, no_fetch
 from graft.api.bundles import bundle_base, is_directory_base, reads_files
+from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.protocol import OnMemberLost, ignore_lost
+from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
 from graft.api.validation import (
     check_nodes,
@@ -65,6 +67,7 @@ if TYPE_CHECKING:
     from graft.api.runs import (
         EventView,
         InboxItem,
+        RunOutcome,
         RunSummary,
         RunView,
         StepProgress,
@@ -232,10 +235,19 @@ class LocalService(StateReader):
 
     def stored_run(self, run_id: str, around: str = "", *, brief: bool = False) -> RunView:
         view, stored_id = super().stored_run(run_id, around, brief=brief), self._stored_run(run_id)
-        if view.status not in FINAL or not self._runs.is_standalone:
+        if view.status not in FINAL:
             return view
-        has_log = LogStore(self._runs.log_directory).paths(stored_id) or self._runs.log_chunks(stored_id)
-        return evolve(view, is_log_empty=not has_log)
+        return evolve(view, is_log_empty=self._runs.outcomes.is_log_empty(stored_id))
+
+    async def wait_many(
+        self, run_ids: Sequence[str], wait_seconds: float = 0.0, *, log_run_ids: Sequence[str] = ()
+    ) -> Sequence[RunOutcome]:
+        if (count := len(run_ids) + len(log_run_ids)) > MAX_AWAITED_RUNS:
+            raise UsageError(f"cannot wait for {count} runs in one call", hint=f"pass at most {MAX_AWAITED_RUNS} ids")
+        seconds = min(wait_seconds, MAX_WAIT_SECONDS) if wait_seconds > 0 else 0.0
+        stored_ids = [self._stored(run_id) for run_id in run_ids]
+        stored_log_ids = [self._stored(run_id) for run_id in log_run_ids]
+        return self._local(await self._runs.outcomes.wait(stored_ids, stored_log_ids, seconds))
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost

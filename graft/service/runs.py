@@ -60,6 +60,7 @@ from graft.service.deployments import DeploymentOperations
 from graft.service.maintenance.blob_claims import enable_namespaces
 from graft.service.maintenance.quotas import Quotas
 from graft.service.maintenance.retention import removal_batches, removal_command
+from graft.service.outcomes import OutcomeReader
 from graft.service.plan_registry import PlanRegistry
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.history import RunReader
@@ -79,6 +80,7 @@ from graft.service.upgrades import (
     plan_upgrade,
 )
 from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
+from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
     from graft.api.inspection import RunCheck
@@ -109,6 +111,7 @@ class Runs(RunReader):
         self.confine = self._plans.confine
         self.receipts = Receipts(host)
         self.quotas = Quotas(host)
+        self.outcomes = OutcomeReader(host, self._is_log_empty)
         self._starts = StartOperations(host, self._plans, self._deliver)
         self._answers = AnswerValidator(host.values, host.paths)
         self.deployment_operations = DeploymentOperations(host, self._plans)
@@ -233,6 +236,10 @@ class Runs(RunReader):
         if seconds and not self._is_finished(run):
             with trio.move_on_after(seconds):
                 await self._host.watchers.wait_finished(run.no)
+
+    def _is_log_empty(self, run_id: str) -> bool:
+        """Return whether a run is known to have no log lines so far. In a cluster, another member may have some."""
+        return self.is_standalone and not (LogStore(self.log_directory).paths(run_id) or self.log_chunks(run_id))
 
     def _is_finished(self, run: Run) -> bool:
         """Return whether the run has finished, without reading the store while it is in memory."""

@@ -115,6 +115,8 @@ def requests_for(method, values):
         ]
     if method.name == "Attach":  # it would stay attached; `tests/apps/test_attach.py` covers its namespace
         return [method.request()]
+    if method.name == "WaitMany":
+        return [method.request(run_ids=[values["run_id"]], log_run_ids=[values["run_id"]])]
     if method.name == "RemoveSchedules":
         return [method.request(schedules=[values["schedule"]])]
     if method.name in CREATING:

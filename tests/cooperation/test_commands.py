@@ -223,7 +223,7 @@ def test_inherited_fingerprints_share_the_sync_that_precedes_a_removal(tmp_path,
     fingerprint = Fingerprint(b"salt", {})
     files.write("starter", fingerprint)
     for number in range(100):
-        files.write(f"child{number}", fingerprint, is_inherited=True)
+        files.write(f"child{number}", fingerprint, sync=False)
     assert len(synced) == 1
     files.remove("starter")
     files.remove("child0")

@@ -69,6 +69,7 @@ from graft.transport.proto.records_pb2 import PublishedView as PublishedView
 from graft.transport.proto.records_pb2 import ReplyView as ReplyView
 from graft.transport.proto.records_pb2 import StreamItem as StreamItem
 from graft.transport.proto.records_pb2 import StreamPage as StreamPage
+from graft.transport.proto.records_pb2 import RunOutcome as RunOutcome
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -616,6 +617,24 @@ class PollRequest(_message.Message):
     wait_seconds: float
     read: Read
     def __init__(self, run_id: _Optional[str] = ..., after: _Optional[int] = ..., wait_seconds: _Optional[float] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class WaitManyRequest(_message.Message):
+    __slots__ = ("run_ids", "wait_seconds", "log_run_ids", "read")
+    RUN_IDS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    LOG_RUN_IDS_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    run_ids: _containers.RepeatedScalarFieldContainer[str]
+    wait_seconds: float
+    log_run_ids: _containers.RepeatedScalarFieldContainer[str]
+    read: Read
+    def __init__(self, run_ids: _Optional[_Iterable[str]] = ..., wait_seconds: _Optional[float] = ..., log_run_ids: _Optional[_Iterable[str]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class WaitManyReply(_message.Message):
+    __slots__ = ("outcomes",)
+    OUTCOMES_FIELD_NUMBER: _ClassVar[int]
+    outcomes: _containers.RepeatedCompositeFieldContainer[_records_pb2.RunOutcome]
+    def __init__(self, outcomes: _Optional[_Iterable[_Union[_records_pb2.RunOutcome, _Mapping]]] = ...) -> None: ...
 
 class ReplyRequest(_message.Message):
     __slots__ = ("run_id", "id", "wait_seconds", "read")

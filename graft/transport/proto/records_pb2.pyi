@@ -1198,3 +1198,21 @@ class StreamPage(_message.Message):
     end: int
     is_last: bool
     def __init__(self, items: _Optional[_Iterable[_Union[StreamItem, _Mapping]]] = ..., end: _Optional[int] = ..., is_last: bool = ...) -> None: ...
+
+class RunOutcome(_message.Message):
+    __slots__ = ("run_id", "is_finished", "has_outputs", "outputs", "flow_base", "may_have_pickles", "is_log_empty")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    HAS_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    FLOW_BASE_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_PICKLES_FIELD_NUMBER: _ClassVar[int]
+    IS_LOG_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    is_finished: bool
+    has_outputs: bool
+    outputs: bytes
+    flow_base: str
+    may_have_pickles: bool
+    is_log_empty: bool
+    def __init__(self, run_id: _Optional[str] = ..., is_finished: bool = ..., has_outputs: bool = ..., outputs: _Optional[bytes] = ..., flow_base: _Optional[str] = ..., may_have_pickles: bool = ..., is_log_empty: bool = ...) -> None: ...

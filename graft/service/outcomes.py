@@ -1,0 +1,102 @@
+"""Waiting for many runs in one call, which returns their outputs without building their views."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+import trio
+
+from graft.api.runs import RunOutcome
+from graft.engine.driver.host import Host
+from graft.engine.driver.observer import MemberObserver
+from graft.engine.records import Run
+from graft.expressions.dataflow import may_return_pickles
+from graft.plan.spilled import MARK, decode_stored
+from graft.statuses import FINAL
+from graft.usercode.environments.flow_base import base_directory
+
+MAX_OUTPUT_BYTES: Final = 1 << 20  # in one response
+LOG_POLL_SECONDS: Final = 0.1
+
+
+class OutcomeReader(MemberObserver):
+    """The outcomes of a member's runs, by their stored ids. `is_log_empty` returns whether a run surely has no log."""
+
+    def __init__(self, host: Host, is_log_empty: Callable[[str], bool]) -> None:
+        self._host = host
+        self.is_log_empty = is_log_empty
+        self._waits: dict[trio.Event, Collection[int]] = {}  # the numbers of the runs that each call waits for
+        host.observers.append(self)
+
+    def run_finished(self, number: int) -> None:
+        for event, numbers in self._waits.items():
+            if number in numbers:
+                event.set()
+
+    def state_replaced(self) -> None:
+        for event in self._waits:
+            event.set()
+
+    async def wait(self, run_ids: Sequence[str], log_run_ids: Sequence[str], seconds: float) -> list[RunOutcome]:
+        """Return the outcomes that there are, or wait up to `seconds` for the first. See `Client.wait_many`."""
+        deadline = trio.current_time() + seconds
+        while True:
+            unfinished: dict[str, int] = {}
+            finished: list[str] = []
+            for run_id in dict.fromkeys([*run_ids, *log_run_ids]):
+                if (run := self._find(run_id)) is None or run.status in FINAL:
+                    finished.append(run_id)
+                else:
+                    unfinished[run_id] = run.no
+            outcomes = self._describe(finished)
+            outcomes += [
+                RunOutcome(run_id, is_finished=False)
+                for run_id in dict.fromkeys(log_run_ids)
+                if run_id in unfinished and not self.is_log_empty(run_id)
+            ]
+            if outcomes or not unfinished or trio.current_time() >= deadline:
+                return outcomes
+            poll_at = min(deadline, trio.current_time() + LOG_POLL_SECONDS) if log_run_ids else deadline
+            with trio.move_on_at(poll_at):
+                await self._wait_for_any(set(unfinished.values()))
+
+    async def _wait_for_any(self, numbers: Collection[int]) -> None:
+        event = trio.Event()
+        self._waits[event] = numbers
+        try:
+            await event.wait()
+        finally:
+            del self._waits[event]
+
+    def _find(self, run_id: str) -> Run | None:
+        number = self._host.view.run_no(run_id)
+        if number is None:
+            return None
+        return self._host.engine.state.runs.get(number) or self._host.view.run(number)
+
+    def _describe(self, run_ids: Sequence[str]) -> list[RunOutcome]:
+        """Return the outcomes of runs that have finished or do not exist."""
+        view = self._host.view
+        outcomes = []
+        remaining_bytes = MAX_OUTPUT_BYTES
+        for run_id in run_ids:
+            run = view.run_by_id(run_id)
+            if run is None or run.status != "succeeded" or run.buffered_answers or run.contested_signal:
+                outcomes.append(RunOutcome(run_id))
+                continue
+            data = (view.outputs(run.no) if run.out else None) or b"null"
+            if len(data) > remaining_bytes or MARK in data:
+                outcomes.append(RunOutcome(run_id))
+                continue
+            remaining_bytes -= len(data)
+            outcome = RunOutcome(
+                run_id,
+                has_outputs=True,
+                outputs=decode_stored(data),
+                flow_base=base_directory(run.base),
+                may_have_pickles=may_return_pickles(view.plan_of(run).plan),
+                is_log_empty=self.is_log_empty(run_id),
+            )
+            outcomes.append(outcome)
+        return outcomes
