@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 import trio
@@ -86,9 +86,13 @@ class FlowHosts(trio.abc.AsyncResource):
         # The cached coroutines, the least recently used one first.
         self._hosts: dict[CoroutineKey, FlowHost] = {}
         self.running = trio.CapacityLimiter(MAX_RUNNING)
-        # True while a call runs that has exceeded `BLOCK_SECONDS`. Trio's thread then blocks for no other call, so
-        # that the delays of many slow functions do not add up.
-        self.has_slow_call = False
+        # The latest call that has exceeded `BLOCK_SECONDS`.
+        self._slow_call: ThreadCall[Any] | None = None
+
+    def block_for(self, call: ThreadCall[Any]) -> None:
+        """Block briefly for a call, unless a slow one is still running: the delays of those must not add up."""
+        if self._slow_call is None or self._slow_call.is_done:
+            self._slow_call = None if call.block(BLOCK_SECONDS) else call
 
     @contextmanager
     def using(self, attempt: RunningAttempt, page: JournalPage, load: Loader) -> Iterator[FlowHost]:
@@ -267,14 +271,8 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
         await hosts.running.acquire()
     try:
         call = _start_call(host, hosts, run)
-        if hosts.has_slow_call:
-            await _watch(call, attempt, host, limit)
-        elif not call.block(BLOCK_SECONDS):
-            hosts.has_slow_call = True
-            try:
-                await _watch(call, attempt, host, limit)
-            finally:
-                hosts.has_slow_call = False
+        hosts.block_for(call)
+        await _watch(call, attempt, host, limit)
     finally:
         hosts.running.release()
     return call.result()
