@@ -52,7 +52,7 @@ class OwnedProcess:
         pass
 
     def resolver(self, base: Path) -> Resolver:
-        from graft.usercode import resolve
+        from graft.usercode.functions import resolve
 
         return lambda target: resolve(target, base)
 
