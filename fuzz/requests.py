@@ -190,6 +190,8 @@ async def _send(method: str, request: Any) -> GraftError | None:
         await _start_runs(runs)
         if method == "Resume":
             await runs.pause("live")
+        if method == "ResolveAlias":
+            await runs.start_run(Start(_compiled().plan, {"n": 2, "broken": False}, "/", "aliased", alias="cart"))
         handlers = workflow_handlers(LocalService(runs))
         if method in ("Deployment", "Deployments", "ActivateVersion", "RemoveDeployment"):
             await handlers["DeployFlow"](_deploy_request(), CALLER)
