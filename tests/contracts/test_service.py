@@ -231,6 +231,13 @@ async def test_an_alias_names_successive_runs(harness):
         assert [(run.run_id, run.alias) for run in await reader.list()] == [(second, "cart"), (first, "cart")]
 
 
+async def test_one_call_returns_the_outputs_of_many_runs(harness):
+    for number in (1, 2):
+        await harness.run(f"[nodes.a]\nvalue = {number}\n[outputs]\nn = '${{ a.out }}'", f"r{number}")
+    outcomes = await harness.service.wait_many(["r1", "r2"], 30)
+    assert {outcome.run_id: outcome.outputs for outcome in outcomes} == {"r1": {"n": 1}, "r2": {"n": 2}}
+
+
 async def test_a_resent_start_with_an_alias_creates_no_second_run(harness):
     plan = harness.compile(COLLECTOR).plan
     start = Start(plan, {"key": "k"}, harness.base, "generated", message=Message("go", 1, "m1"), alias="cart")
