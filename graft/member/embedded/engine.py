@@ -244,10 +244,9 @@ async def _open_engine(
                         nursery.start_soon(task)
                     for duty in (space.lead, sweeper.lead, sweeper.expire_results_periodically, Pruner(host).lead):
                         nursery.start_soon(run_forever, duty)
-                    nursery.start_soon(host.predict)
                     nursery.start_soon(run_forever, expiry.lead)
-                    nursery.start_soon(expiry.run)  # noqa: ASYNC113 - no need to wait for start-up
-                    nursery.start_soon(TriggerWatcher(host).lead)
+                    for task in (expiry.run, TriggerWatcher(host).lead, host.predict):
+                        nursery.start_soon(task)
                     nursery.start_soon(run_forever, engine.quotas.lead)  # clears those that `graft serve` left
                     try:
                         yield engine
