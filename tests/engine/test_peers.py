@@ -13,7 +13,7 @@ from graft.sim.engine.apps.scripts import Stage, activate, as_async
 from tests.support.engines import EngineHarness, flow, task
 
 CHILD = flow(task("work"))
-ASYNC = as_async(CHILD)
+ASYNC = flow(as_async(CHILD).root.nodes[-1])
 
 
 def call(operation, name="call", **fields):
@@ -191,7 +191,7 @@ def test_alias_has_one_unfinished_run_and_takes_each_message_once(runs):
     runs.reload()
     assert runs.start_aliased("b", "m2") == (aliases.DELIVERED, 2)
     assert runs.start_aliased("b", "m3") == (None, 3)
-    assert "run b has its alias" in runs.retry(2).refused
+    assert "now belongs to run b" in runs.retry(2).refused
     runs.settle((3, 0, 0))
     assert runs.retry(2).refused is None
     assert runs.start_aliased("c") == (aliases.TAKEN, 2)

@@ -11,7 +11,7 @@ from graft.storage import open_store
 
 def test_run_waits_for_an_overdue_timeout_to_be_recorded(graft, write, monkeypatch):
     write("flow.toml", '[nodes.review]\nwait = "approval"\ntimeout = "1s"\non_timeout = "skip"')
-    monkeypatch.setattr("graft.cli.follow.now_ms", lambda: 2**42)  # the engine is far behind
+    monkeypatch.setattr("graft.cli.other_runs.now_ms", lambda: 2**42)  # the engine is far behind
     assert graft("run", "flow.toml").code == 0
 
 
