@@ -325,6 +325,7 @@ class RunOutcome:
         flow_base: As in `RunView`.
         may_have_pickles: True if the flow may return pickled values.
         is_log_empty: As in `RunView`.
+        status: The final status, `unknown` if there is no such run, or empty if it has not finished.
     """
 
     run_id: str
@@ -334,6 +335,7 @@ class RunOutcome:
     flow_base: str = ""
     may_have_pickles: bool = False
     is_log_empty: bool = False
+    status: str = ""
 
 
 @frozen

@@ -91,7 +91,7 @@ from graft.client.operations import remove_member, submit
 from graft.client.starts import Started, StartRequests, generate_run_id, retention_message
 from graft.client.streams import Watch, find_page, find_runs, open_background_nursery, read_events
 from graft.client.trio_thread import TrioThread
-from graft.errors import AbsentValue, GraftError, UnknownRun, too_old
+from graft.errors import AbsentValue, GraftError, UnknownRun, UsageError, too_old
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.plan import Plan, encode
 from graft.plan.deployment import TIMESTAMPED_SINCE, DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
@@ -122,6 +122,9 @@ def remote(method: F) -> F:
         await method(*args, **kwargs)  # raises Python's own TypeError for wrong arguments
         bound = declared.bind(*args, **kwargs)
         bound.apply_defaults()
+        for name, value in bound.arguments.items():
+            if value and isinstance(value, str) and declared.parameters[name].annotation == "Sequence[str]":
+                raise UsageError(f"`{name}` must be a list, not a string", hint=f"pass [{value!r:.80}]")
         result = await bound.arguments.pop("self")._request(method.__name__, **bound.arguments)
         return None if declared.return_annotation == "None" else result
 
@@ -534,6 +537,9 @@ class Client:
         self, run_ids: Sequence[str], wait_seconds: float = 0.0, *, log_run_ids: Sequence[str] = ()
     ) -> Sequence[RunOutcome]:
         """Return the outcomes of those of up to 1000 runs that have finished, with their outputs.
+
+        An outcome has a `run_id` and a `status`, which is `unknown` if there is no such run. If `has_outputs` is true,
+        it also has the `outputs` in stored form; otherwise, `get` tells more.
 
         Args:
             run_ids: The ids of the runs. Aliases are not resolved.

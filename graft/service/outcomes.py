@@ -83,11 +83,11 @@ class OutcomeReader(MemberObserver):
         for run_id in run_ids:
             run = view.run_by_id(run_id)
             if run is None or run.status != "succeeded" or run.buffered_answers or run.contested_signal:
-                outcomes.append(RunOutcome(run_id))
+                outcomes.append(RunOutcome(run_id, status="unknown" if run is None else run.status))
                 continue
             data = (view.outputs(run.no) if run.out else None) or b"null"
             if len(data) > remaining_bytes or MARK in data:
-                outcomes.append(RunOutcome(run_id))
+                outcomes.append(RunOutcome(run_id, status=run.status))
                 continue
             remaining_bytes -= len(data)
             outcome = RunOutcome(
@@ -97,6 +97,7 @@ class OutcomeReader(MemberObserver):
                 flow_base=base_directory(run.base),
                 may_have_pickles=may_return_pickles(view.plan_of(run).plan),
                 is_log_empty=self.is_log_empty(run_id),
+                status=run.status,
             )
             outcomes.append(outcome)
         return outcomes

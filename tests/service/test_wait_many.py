@@ -80,8 +80,11 @@ async def test_only_plain_successes_that_fit_have_outputs(tmp_path, monkeypatch)
             await client.signal(await client.start(HELD, run_id=run_id), "go", "x" * 100)
             await engine.wait_end(run_id)
         first, *others = await client.wait_many(["first", "second", "failed", "missing"], 60)
+        with pytest.raises(UsageError, match="not a string"):
+            await client.wait_many("first")
     assert first.outputs == {"n": "x" * 100}
-    assert others == [RunOutcome("second"), RunOutcome("failed"), RunOutcome("missing")]
+    statuses = {"second": "succeeded", "failed": "failed", "missing": "unknown"}
+    assert others == [RunOutcome(run_id, status=status) for run_id, status in statuses.items()]
 
 
 async def test_namespace_has_only_its_own_outcomes(tmp_path):
@@ -90,7 +93,7 @@ async def test_namespace_has_only_its_own_outcomes(tmp_path):
         run_id = await team.start_run(Start(plan_of("[nodes.a]\nvalue = 1\n[outputs]\nn = '${ a.out }'\n")))
         [outcome] = await team.wait_many([run_id], 60)
         assert (outcome.run_id, outcome.outputs) == (run_id, {"n": 1})
-        assert await LocalService(engine).wait_many([run_id]) == [RunOutcome(run_id)]
+        assert await LocalService(engine).wait_many([run_id]) == [RunOutcome(run_id, status="unknown")]
 
 
 @pytest.mark.parametrize("batches", ["answered", "unknown to the member", "expired"])

@@ -1200,7 +1200,7 @@ class StreamPage(_message.Message):
     def __init__(self, items: _Optional[_Iterable[_Union[StreamItem, _Mapping]]] = ..., end: _Optional[int] = ..., is_last: bool = ...) -> None: ...
 
 class RunOutcome(_message.Message):
-    __slots__ = ("run_id", "is_finished", "has_outputs", "outputs", "flow_base", "may_have_pickles", "is_log_empty")
+    __slots__ = ("run_id", "is_finished", "has_outputs", "outputs", "flow_base", "may_have_pickles", "is_log_empty", "status")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     HAS_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
@@ -1208,6 +1208,7 @@ class RunOutcome(_message.Message):
     FLOW_BASE_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_PICKLES_FIELD_NUMBER: _ClassVar[int]
     IS_LOG_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     is_finished: bool
     has_outputs: bool
@@ -1215,4 +1216,5 @@ class RunOutcome(_message.Message):
     flow_base: str
     may_have_pickles: bool
     is_log_empty: bool
-    def __init__(self, run_id: _Optional[str] = ..., is_finished: bool = ..., has_outputs: bool = ..., outputs: _Optional[bytes] = ..., flow_base: _Optional[str] = ..., may_have_pickles: bool = ..., is_log_empty: bool = ...) -> None: ...
+    status: str
+    def __init__(self, run_id: _Optional[str] = ..., is_finished: bool = ..., has_outputs: bool = ..., outputs: _Optional[bytes] = ..., flow_base: _Optional[str] = ..., may_have_pickles: bool = ..., is_log_empty: bool = ..., status: _Optional[str] = ...) -> None: ...
