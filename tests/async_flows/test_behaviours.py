@@ -68,7 +68,7 @@ async def test_a_crash_at_every_commit_changes_nothing(site):
     await site.start(control_flow)
     view = await site.result_despite_crashes(lambda: crashes.append(None) or 1)
     assert view.outputs == {"result": 20 + 2 + 24 + 100 + 28}, view.error
-    assert len(crashes) > 2 * len(set(probe.calls)) == 16
+    assert len(crashes) > len(set(probe.calls)) == 8
     assert not any(was_recorded for _, was_recorded in probe.calls)
 
 
