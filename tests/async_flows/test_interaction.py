@@ -128,9 +128,10 @@ async def publishes_badly(token: Annotated[str, Param(secret=True)], how: str):
     for value in ("x" * 300_000, object(), float("nan"), graft.secret("TOKEN")):
         with pytest.raises(UsageError):
             graft.publish(value=value)
+    request = await anext(graft.requests("ask"))
     if how == "state":
         graft.publish(header=f"Bearer {token}")
-    await (await anext(graft.requests("ask"))).reply([token])
+    await request.reply([token])
 
 
 @pytest.mark.parametrize("how", ["state", "reply"])

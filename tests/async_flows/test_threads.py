@@ -76,7 +76,8 @@ async def test_a_run_that_has_waited_for_long_gives_up_its_thread(local, monkeyp
     await finish(local, "abc")
 
 
-async def test_a_lack_of_threads_evicts_the_waiting_runs(local, monkeypatch):
+async def test_a_lack_of_threads_evicts_the_waiting_runs(local, monkeypatch, steady_clock):
+    steady_clock.skips_idle_time = False  # A thread takes real time to exit.
     start = threading.Thread.start
 
     def start_unless_short(thread):

@@ -54,6 +54,7 @@ PAGE_SECONDS: Final = 60.0  # how long a coroutine waits for the next page of it
 MAX_RUNNING: Final = 64  # coroutines that run at the same time
 YIELD_SECONDS: Final = 30.0  # how long a function may run without waiting for a step
 BLOCK_SECONDS: Final = 0.002  # how long Trio's thread waits for a function before it turns to other work
+EVICTION_SECONDS: Final = 0.1  # how long an attempt that lacks a thread waits before it is reported as lost
 CLOSE_SECONDS: Final = 2.0  # for unwinding all coroutines when the worker closes
 TRIO_HINT: Final = "an async flow cannot use Trio: use `graft.open_nursery`, `graft.move_on_after` and `graft.sleep`"
 _TRIO_ERRORS: Final = ("must be called from async context", "Task got bad yield")
@@ -270,7 +271,7 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
     except trio.WouldBlock:
         await hosts.running.acquire()
     try:
-        call = _start_call(host, hosts, run)
+        call = await _start_call(host, hosts, run)
         hosts.block_for(call)
         await _watch(call, attempt, host, limit)
     finally:
@@ -278,7 +279,7 @@ async def _in_thread(attempt: RunningAttempt, host: FlowHost, hosts: FlowHosts, 
     return call.result()
 
 
-def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T]) -> ThreadCall[T]:
+async def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T]) -> ThreadCall[T]:
     """Queue a call on a coroutine's thread. Raises AttemptLost."""
     if host.thread.is_stopped:
         raise AttemptLost("lost_member", REPLACED)
@@ -286,6 +287,8 @@ def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T]) -> 
         return ThreadCall(host.thread, function)
     except RuntimeError as error:
         hosts.evict(0)
+        # The engine repeats the attempt at once, and only a few times, so the evicted threads must get time to exit.
+        await trio.sleep(EVICTION_SECONDS)
         raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
 
 
