@@ -288,7 +288,7 @@ async def _start_call(host: FlowHost, hosts: FlowHosts, function: Callable[[], T
     except RuntimeError as error:
         hosts.evict(0)
         # The engine repeats the attempt at once, and only a few times, so the evicted threads must get time to exit.
-        await trio.sleep(EVICTION_SECONDS)
+        await trio.sleep(EVICTION_SECONDS)  # noqa: ASYNC120 - a cancellation may replace the shortage
         raise AttemptLost("shortage", f"cannot start a thread for the flow: {error}") from None
 
 
