@@ -113,6 +113,11 @@ class Site:
             await node.restart()
         await self.ready()
 
+    async def quiet(self):
+        """Wait until no attempt is in progress, so that a crash of a paused run repeats none."""
+        states = [node.member.host.engine.state for node in self.cluster.running]
+        await until(lambda: not any(step.member for state in states for step in state.steps.values()))
+
     async def ready(self):
         def is_ready(host):
             member = host.engine.state.members.get(host.member)

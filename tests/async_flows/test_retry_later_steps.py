@@ -88,6 +88,7 @@ async def test_kept_steps_survive_crashes_and_further_retries(site, eviction):
     probe.open("fixed")
     await site.runs.retry("r")
     await site.runs.pause("r")
+    await site.quiet()
     await site.crash()
     await site.runs.unpause("r")
     assert await site.result() == NAMES
