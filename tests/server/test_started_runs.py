@@ -1,4 +1,4 @@
-"""What a member's settings, log and audit trail make of aliases and of runs that flows start."""
+"""Aliases and started runs in the settings, log and audit trail of a member."""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""What the callers of simulated runs would see: published state, replies and streams."""
+"""The published state, replies and streams of simulated runs."""
 
 from __future__ import annotations
 
