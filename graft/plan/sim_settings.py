@@ -115,6 +115,13 @@ class HttpRoute(msgspec.Struct, frozen=True):
     app: str = ""
 
 
+SERVICES: Final = ("postgresql", "redis")
+"""The kinds of server that real tasks can be given."""
+
+Services = tuple[tuple[str, str], ...]
+"""Pairs of an environment variable and one of `SERVICES`, sorted by variable."""
+
+
 class TaskEnvironment(msgspec.Struct, frozen=True):
     """The services and state of real tasks.
 
@@ -122,12 +129,19 @@ class TaskEnvironment(msgspec.Struct, frozen=True):
         setup: The function that prepares each run, as `module:name`.
         snapshot: The function that returns additional state to compare.
         ignore: Glob patterns for the state that a retry may change.
+        services: The variables that hold the address of a disposable database.
     """
 
     routes: tuple[HttpRoute, ...] = ()
     setup: str = ""
     snapshot: str = ""
     ignore: tuple[str, ...] = ()
+    services: Services = ()
+
+
+def is_service_variable(name: str) -> bool:
+    """Return whether this is the name of an environment variable, and not of one that configures the simulation."""
+    return name.isascii() and name.isidentifier() and not name.lstrip("_").startswith("GRAFT_SIM_")
 
 
 def fault_kinds(name: str) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
 from graft.plan.hooks import EVENTS
-from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, INVARIANT_KINDS, MODELS
+from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, INVARIANT_KINDS, MODELS, SERVICES
 from graft.plan.state import REDUCERS
 from graft_dsl.grammar.modifiers import COMMON, CONCURRENCY, LAYERS, Modifier
 from graft_dsl.grammar.node_kind import NodeKind
@@ -216,6 +216,10 @@ SIM = Fields(
         "invariant": KeySpec(ListOf(INVARIANT), "the invariants to check"),
         "http": KeySpec(
             TableOf(SIM_ROUTE, "URL prefix"), "the `model`, `recording` or `app` that answers real tasks, by URL prefix"
+        ),
+        "services": KeySpec(
+            TableOf(OneOf(SERVICES), "environment variable"),
+            "the disposable servers of real tasks, by the environment variable that holds the URL",
         ),
         "setup": KeySpec(Text(plain=True), "a `module:function` that prepares each run for its real tasks"),
         "snapshot": KeySpec(Text(plain=True), "a `module:function` that returns state that a retry must not change"),

@@ -38,6 +38,7 @@ from graft.plan.sim_settings import (
     Simulation,
     TaskEnvironment,
     is_call_name,
+    is_service_variable,
     too_many_steps,
     world_name,
 )
@@ -77,7 +78,7 @@ _WAIT_ERRORS = ("rejected", NO_ANSWER)
 SIM_EXAMPLE = """always = "effects('charge') <= 1\""""
 
 
-# Keys for real tasks: `http`, `setup`, `snapshot` and `ignore`.
+# Keys for real tasks: `http`, `services`, `setup`, `snapshot` and `ignore`.
 
 
 def check_environment(flow: FlowDecl) -> None:
@@ -91,6 +92,11 @@ def check_environment(flow: FlowDecl) -> None:
         if len(route) != 1 and flow.sim["knows_models"]:
             flow.report.error("GR023", "a route needs exactly one of `model`, `recording` and `app`", at, part="key")
         _check_target(flow, route.get("app"), (*at, "app"))
+    for variable in flow.sim.get("services", {}):
+        if not is_service_variable(variable):
+            text = f"{quoted(variable)} cannot hold the URL of a service"
+            expected = "the name of your own environment variable, such as `DATABASE_URL`"
+            flow.report.error("GR014", text, ("sim", "services", variable), part="key", expected=expected)
     for name, mock in flow.sim.get("mock", {}).items():
         if mock.get("real") and mock.get("model") in routed_models(flow):
             text = f"the model would receive both the call of {quoted(name)} and its requests"
@@ -110,7 +116,10 @@ def routed_models(flow: FlowDecl) -> list[str]:
 def build_environment(flow: FlowDecl) -> TaskEnvironment:
     sim = flow.sim
     routes = tuple(HttpRoute(prefix, **route) for prefix, route in sim.get("http", {}).items())
-    return TaskEnvironment(routes, sim.get("setup", ""), sim.get("snapshot", ""), tuple(sim.get("ignore", ())))
+    services = tuple(sorted(sim.get("services", {}).items()))
+    return TaskEnvironment(
+        routes, sim.get("setup", ""), sim.get("snapshot", ""), tuple(sim.get("ignore", ())), services
+    )
 
 
 # Reading

@@ -1,0 +1,1 @@
+"""Disposable PostgreSQL and Redis servers for real tasks, and the proxy that observes what tasks send to them."""

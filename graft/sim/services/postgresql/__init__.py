@@ -1,0 +1,1 @@
+"""PostgreSQL as a simulated service: its server, its state and its wire protocol."""

@@ -1,0 +1,155 @@
+"""The state of a simulation's PostgreSQL database, which Graft reads and resets through a connection of its own."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote as quote_url
+
+import msgspec
+
+from graft.errors import UsageError
+from graft.sim.full import protection
+from graft.sim.full.tables import Table
+from graft.sim.services.postgresql.connections import Server, explained, quote
+from graft.sim.services.postgresql.schema import USER_RELATION, Checkpoint
+from graft.sim.services.postgresql.server import new_database_name
+from graft.sim.services.state import Address
+
+if TYPE_CHECKING:
+    from psycopg import Connection
+
+LOCK_SECONDS: Final = 30
+VACUUM_INTERVAL: Final = 50  # in resets, each of which leaves dead rows in the catalogs
+_SESSION: Final = f"""
+    set search_path = ''; set timezone = 'UTC'; set datestyle = 'ISO'; set extra_float_digits = 3;
+    set client_min_messages = error; set lock_timeout = '{LOCK_SECONDS}s'; set row_security = off; set jit = off
+"""
+_VACUUM: Final = "vacuum pg_class, pg_attribute, pg_type, pg_depend, pg_constraint, pg_index, pg_attrdef, pg_trigger"
+
+# A generated column takes its values from a sequence, or is a primary key that defaults to a UUID.
+_TABLES: Final = f"""
+    with tables as (
+        select c.oid, relkind, case nspname when 'public' then '' else nspname || '.' end || relname as label, (
+            select attnum from pg_attribute
+            left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
+            left join pg_constraint key on (conrelid, contype, conkey) = (attrelid, 'p', array[attnum])
+            where attrelid = c.oid and not attisdropped and (
+                attidentity <> ''
+                or key.oid is not null and atttypid = 'uuid'::regtype and atthasdef
+                or exists (
+                    select from pg_depend join pg_sequence on seqrelid = refobjid
+                    where (classid, objid) = ('pg_attrdef'::regclass, pg_attrdef.oid)
+                )
+            )
+            order by key.oid is null, attnum limit 1
+        ) as generated
+        from pg_class c join pg_namespace n on n.oid = relnamespace
+        where relkind in ('r', 'p', 'm') and relispopulated and not relispartition and {USER_RELATION}
+    )
+    select
+        label,
+        case relkind when 'r' then 'only ' else '' end || t.oid::regclass,
+        array(
+            select attname::text from pg_attribute
+            where attrelid = t.oid and attnum > 0 and not attisdropped order by attnum
+        ),
+        (select attname from pg_attribute where (attrelid, attnum) = (t.oid, generated)),
+        (
+            select json_object_agg(attname, parent.label) from pg_constraint
+            join tables parent on parent.oid = confrelid
+            join pg_attribute on (attrelid, attnum) = (conrelid, conkey[array_position(confkey, parent.generated)])
+            where conrelid = t.oid
+        ),
+        exists (
+            select from pg_locks join pg_database d on d.oid = database
+            where datname = current_database() and mode = 'AccessExclusiveLock'
+            and (relation = t.oid or relation in (select relid from pg_partition_tree(t.oid)))
+        )
+    from tables t order by label
+"""
+
+
+class PostgresqlDatabase:
+    """A new database on the simulation's server. It implements `graft.sim.services.state.Database`.
+
+    Attributes:
+        name: Its name, which is the only one that the proxy may admit.
+    """
+
+    def __init__(self, variable: str, server: Server) -> None:
+        self.name = new_database_name(server)
+        self._variable = variable
+        self._server = server
+        self._resets = 0
+        self._last_read: dict[str, Table] = {}
+        with explained(f"create a database for {variable}"):
+            # Only that thread is allowed to reach the server. Tasks must go through the proxy.
+            with ThreadPoolExecutor(1) as thread:
+                self._connection = thread.submit(self._create).result()
+            self._checkpoint = Checkpoint.take(self._connection)
+
+    def _create(self) -> Connection[Any]:
+        if allow_connections := getattr(protection, "allow_connections", None):
+            allow_connections(self.upstream, this_thread=True)
+        with self._server.connect(self._server.database) as connection:
+            # Unlike template1, this template is always empty, and has no sessions that would prevent copying it.
+            connection.execute(f"create database {quote(self.name)} template template0")
+        connection = self._server.connect(self.name)
+        connection.execute(_SESSION)
+        return connection
+
+    @property
+    def upstream(self) -> Address:
+        return self._server.address
+
+    def url(self, host: str, port: int) -> str:
+        credentials = quote_url(self._server.user, safe="")
+        if self._server.password:
+            credentials += f":{quote_url(self._server.password, safe='')}"
+        return f"postgresql://{credentials}@{host}:{port}/{self.name}"
+
+    def mark(self) -> None:
+        with explained(f"read what imports have written to {self._variable}"):
+            self._checkpoint = Checkpoint.take(self._connection)
+
+    def reset(self) -> None:
+        self._last_read = {}
+        self._resets += 1
+        with explained(f"reset {self._variable}"):
+            self._checkpoint.restore(self._connection, self._variable)
+            if self._resets % VACUUM_INTERVAL == 0:
+                self._connection.execute(_VACUUM)
+
+    def tables(self) -> dict[str, Table]:
+        """Return the committed rows. Their values are JSON, in which a timestamp is a string in ISO format."""
+        tables = {}
+        with explained(f"read the tables of {self._variable}"):
+            for label, source, columns, generated, parents, is_locked in self._connection.execute(_TABLES).fetchall():
+                name = f"{self._variable}:{label}"
+                if is_locked:
+                    tables[name] = self._locked_table(name)
+                    continue
+                records = self._connection.execute(f"select to_jsonb(t.*) from {source} t")
+                rows = [[record[column] for column in columns] for (record,) in records]
+                references = {column: f"{self._variable}:{parent}" for column, parent in (parents or {}).items()}
+                tables[name] = Table(columns, rows, generated or "", references)
+        self._last_read = tables
+        return dict(tables)
+
+    def _locked_table(self, name: str) -> Table:
+        """Return the last rows read from a table that a paused task has locked. Waiting for it would never end."""
+        if name not in self._last_read:
+            raise UsageError(
+                f"cannot read {name}: an open transaction has locked it, as TRUNCATE and ALTER TABLE do",
+                hint="commit that transaction before the task or `setup` returns",
+            )
+        return self._last_read[name]
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+def open_database(variable: str, server: str) -> PostgresqlDatabase:
+    """Create an empty database on the server that `provide_server` has yielded. Raises `UsageError`."""
+    return PostgresqlDatabase(variable, msgspec.json.decode(server, type=Server))

@@ -1,0 +1,33 @@
+"""The interface to the state behind one variable of `[sim.services]`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from graft.sim.full.tables import Table
+
+Address = tuple[str, int] | str
+"""An IP address and a port, or the path of a Unix socket."""
+
+
+class Database(Protocol):
+    """A disposable database that belongs to one variable in one simulating process. Methods raise `UsageError`."""
+
+    @property
+    def upstream(self) -> Address:
+        """The address of the server."""
+
+    def url(self, host: str, port: int) -> str:
+        """Return the variable's value, given the address of the proxy. It may contain a password."""
+
+    def mark(self) -> None:
+        """Remember the present state, which is what imports have written. Until then, it is the empty state."""
+
+    def reset(self) -> None:
+        """Return to the marked state without closing any connection. No client may be in a transaction."""
+
+    def tables(self) -> dict[str, Table]:
+        """Return the committed state, by names such as `DATABASE_URL:orders`."""
+
+    def close(self) -> None:
+        """Disconnect. The data is removed with the server."""
