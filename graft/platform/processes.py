@@ -62,6 +62,12 @@ def processes(zombies: bool = False) -> list[Row]:
     return rows
 
 
+def parent_of(pid: int) -> int:
+    """Return the parent of a Linux process, or 0 if it has none or is gone."""
+    fields = _stat(pid, 2)
+    return int(fields[1]) if fields else 0
+
+
 def children_of(pid: int) -> set[int]:
     """Return the children of a single-threaded process, 50 times faster than a full scan.
 

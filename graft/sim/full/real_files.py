@@ -14,7 +14,7 @@ from typing import Final
 
 from graft.errors import UsageError
 from graft.formatting import join_names
-from graft.sim.full.protection import denied_by_kernel
+from graft.sim.full.protection import are_files_confined
 from graft.sim.full.scratch import MAX_ENTRIES, Stamp, is_tool_directory, stamp_of
 from graft.sim.full.snapshots import SQLITE_SIDECARS
 from graft.sim.full.tables import SQLITE_HEADER
@@ -33,7 +33,7 @@ def watch_real_files(project: Path, ignore: Sequence[str] = ()) -> Iterator[dict
     Yields the watched entries by path. There are none if the kernel protects them.
     """
     cwd = Path.cwd()
-    roots = [] if denied_by_kernel() else [cwd] if project.resolve().is_relative_to(cwd) else [cwd, project.resolve()]
+    roots = [] if are_files_confined() else [cwd] if project.resolve().is_relative_to(cwd) else [cwd, project.resolve()]
     directories: list[str] = []
     before: dict[str, Stamp] = {}
     visited = set(map(str, cwd.parents))  # a link may lead upwards, or form a cycle

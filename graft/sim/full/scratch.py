@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from graft.errors import UsageError
-from graft.sim.full.protection import SCRATCH_PREFIX, denied_by_kernel, scratch_root
+from graft.sim.full.protection import SCRATCH_PREFIX, are_files_confined, scratch_root
 
 MAX_COPY_BYTES: Final = 512 << 20  # copied in advance; a larger file is always read-only
 MAX_ENTRIES: Final = 5_000  # copied in advance; every run checks them all
@@ -66,7 +66,7 @@ class ScratchView:
     def __init__(self, root: Path, original: Path) -> None:
         self.root, self.original = root.resolve(), original
         self._run = 0
-        self._is_confined = bool(denied_by_kernel())
+        self._is_confined = are_files_confined()
         self._sources: dict[str, str] = {}  # the real path of each name, with parents before their children
         self._stamps: dict[str, Stamp] = {}  # of the pristine entries
         self._placeholders: set[str] = set()
