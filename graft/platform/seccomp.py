@@ -91,7 +91,7 @@ class Instruction(NamedTuple):
 
 
 def build_filter(machine: str, *, covers_truncation: bool) -> list[Instruction]:
-    """Return the filter for one of `MACHINES`. `covers_truncation` is for Landlock 2, which lets any file be emptied."""
+    """Return the filter for one of `MACHINES`. `covers_truncation` is for Landlock 2, which does not."""
     notify = [Instruction(_RETURN, NOTIFY)]
     unavailable = [Instruction(_RETURN, FAIL | errno.ENOSYS)]  # libraries then fall back to older calls
     families = (socket.AF_UNIX, socket.AF_INET, socket.AF_INET6, AF_NETLINK)

@@ -16,20 +16,30 @@ from pathlib import Path
 from typing import Any
 
 from graft.errors import UsageError
-from graft.sim.full.protection import protected_process, scratch_root
+from graft.plan.sim_settings import Services
+from graft.sim.full.protection import SERVICES_HINT, Refusals, require_confinement, scratch_root
 from graft.sim.full.real_files import watch_real_files
 from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import ScratchView, create_view
+from graft.sim.full.supervisor import protected_process
 from graft.sim.patches import patched
+from graft.sim.services.servers import provide_servers
 from graft.usercode import importer
 from graft.usercode.importer import TargetProblem, import_module, import_target
 
 
 @contextmanager
-def confined_imports(*, owns_process: bool) -> Iterator[None]:
-    """Confine the imports of flows and tasks in this process and its children. See also `protected_process`."""
-    with protected_process(may_confine=owns_process), patched([(importer, "import_module", _import_to_compile)]):
-        yield
+def confined_imports(*, owns_process: bool, services: Services = ()) -> Iterator[None]:
+    """Confine the block and its imports, and provide its servers. Raises `UsageError`.
+
+    With `owns_process`, the block may run in a fork, and the caller then exits with it: see `protected_process`.
+    """
+    servers = partial(provide_servers, services) if services else None
+    with protected_process(may_confine=owns_process, servers=servers):
+        if services:
+            require_confinement()
+        with patched([(importer, "import_module", _import_to_compile)]):
+            yield
 
 
 @contextmanager
@@ -41,8 +51,14 @@ def importing(target: str) -> Iterator[ScratchView | None]:
     # A relative entry would load modules from the view.
     sys.path[:] = [os.path.abspath(entry) if os.path.isdir(entry or ".") else entry for entry in sys.path]
     sandbox = Sandbox(partial(_view, root, os.getpid()))
+    refusals = Refusals()
     with sandbox, sandbox.confine(target, None) as view:
-        yield view
+        try:
+            yield view
+        except Exception as error:
+            if refusal := refusals.describe():
+                raise UsageError(f"{refusal} while `{target}` was imported", hint=SERVICES_HINT) from error
+            raise
 
 
 def import_callable(target: str, base: Path) -> Callable[..., Any]:

@@ -115,7 +115,7 @@ def _wait_for_supervisor(channel: socket.socket) -> bool:
     """Adopt the environment that leads to the servers, and return whether the supervisor can serve a filter."""
     try:
         with channel.makefile("rb") as stream:
-            variables, may_filter = marshal.loads(stream.read())  # noqa: S302 - from our own parent
+            variables, may_filter = marshal.loads(stream.read())
     except (KeyboardInterrupt, EOFError, ValueError):  # the supervisor reports why
         os._exit(1)
     for name in os.environ.keys() - variables.keys():
@@ -199,9 +199,8 @@ class _Policy:
     def _decide_signal(self, target: int) -> int:
         if target == -1:  # every process
             return errno.EPERM
-        if target > 0:
-            recipients = [target]
-        else:
+        recipients = [target]
+        if target < 0:
             recipients = [pid for pid, _, group in processes(zombies=True) if group == -target]
         outsiders = [pid for pid in recipients if pid not in self._tree]
         if any(next(lineage(pid), None) for pid in outsiders):  # otherwise they have exited
