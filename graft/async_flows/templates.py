@@ -307,6 +307,8 @@ def _invalid_step(spec: StepSpec, error: InvalidFlow) -> UsageError:
     message = f"invalid step `{spec.name}`: {first.message}"
     if first.wanted:
         message += f"; expected {first.wanted}"
+    if unset := [key for key, value in spec.options.items() if value is None and f"`{key}`" in first.message]:
+        return UsageError(f"invalid step `{spec.name}`: `{unset[0]}` is None", hint="omit the option instead")
     return UsageError(message, hint=first.suggestion)
 
 

@@ -182,11 +182,16 @@ def check_signal_name(name: str | UUID) -> str:
     return name
 
 
+def describe_signal(signal: str) -> str:
+    """Return a phrase such as "the request `acquire`" for the stored name of a signal or a request."""
+    noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
+    return f"the {noun} `{signal.removeprefix(REQUEST_PREFIX)}`"
+
+
 def contested_signal_warning(signal: str) -> str:
     """Return the warning for a signal or a request that several flows of one run have waited for at once."""
-    noun = "request" if signal.startswith(REQUEST_PREFIX) else "signal"
     return (
-        f"several sub-flows of this run wait for the {noun} `{signal.removeprefix(REQUEST_PREFIX)}` at once, and it "
+        f"several sub-flows of this run wait for {describe_signal(signal)} at once, and it "
         "goes to whichever has waited longest; start each as a run with `graft.astart`, or put an id in the name"
     )
 

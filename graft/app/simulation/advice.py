@@ -20,6 +20,7 @@ from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advi
 from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
+from graft.sim.flow.verdict.invented import describe_failure
 from graft.sim.flow.world import FlowResult, Scenario
 
 _SIM_SETTING: Final = re.compile(
@@ -86,6 +87,9 @@ def explain_finding(flow: FlowDecl, scenario: Scenario, finding: Finding, result
         hint, source = finding.hint, _locate(flow, finding.subject, SETTINGS[finding.rule])
     elif finding.rule == "calm" and (advice := _timeout_advice(scenario, result)) is not None:
         hint, source = f"{advice.message}; {advice.fix}", _locate(flow, advice.step, "timeout")
+    elif finding.rule == "calm" and result.status == "failed" and not result.struck:
+        text, hints = describe_failure(scenario, result)
+        return evolve(finding, text=text, hint=hint_for_file("\n".join(hints), flow.source.name))
     else:
         return evolve(finding, hint=hint_for_file(finding.hint, flow.source.name))
     return evolve(finding, hint=f"{hint_for_file(hint, source.file)} ({source.file}:{source.line})")

@@ -281,7 +281,8 @@ def _report_run(flow: str, tier: TierRuns, result: FlowResult, findings: Sequenc
         reporter.passed(tier, result)
     reporter.finished(tier, None)
     fails_strict = tier.options.strict and (tier.run_warnings or tier.simulator.coverage_report(tier.sweep).gaps)
-    return exit_codes.FAILED if findings or fails_strict else exit_codes.SUCCEEDED
+    is_untested = tier.simulator.untested_code(tier.sweep)
+    return exit_codes.FAILED if findings or is_untested or fails_strict else exit_codes.SUCCEEDED
 
 
 def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> int:

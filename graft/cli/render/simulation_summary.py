@@ -20,7 +20,10 @@ from graft.sim.full.protection import Protection
 
 @frozen
 class Assessment:
-    """The overall result of a simulation. `summary` is None for a single run."""
+    """The overall result of a simulation. `summary` is None for a single run.
+
+    `untested` reports that `--real` could run no task at all. A summary also has that in `missing`.
+    """
 
     coverage: CoverageReport
     finding_count: int = 0
@@ -28,6 +31,7 @@ class Assessment:
     is_strict: bool = False
     run_warnings: Sequence[Advice] = ()
     protection: Protection | None = None
+    untested: Sequence[str] = ()
 
     @property
     def advice(self) -> Sequence[Advice]:
@@ -40,7 +44,7 @@ class Assessment:
     @property
     def missing(self) -> Sequence[str]:
         """The requested faults and conditions that never occurred, which fail even without `--strict`."""
-        return () if self.summary is None else self.summary.missing
+        return self.untested if self.summary is None else self.summary.missing
 
     @property
     def gaps(self) -> list[Gap]:
@@ -55,9 +59,21 @@ class Assessment:
 
     @property
     def verdict(self) -> str:
-        """One line, which never claims a clean pass if there are gaps or warnings."""
+        """One line, which says how many tasks were real, and never claims a clean pass with gaps or warnings."""
+        return f"{self._outcome}{self.real_share}"
+
+    @property
+    def real_share(self) -> str:
+        """The end of the verdict, such as `; 1 of 8 tasks ran for real`, or "" for a flow without tasks."""
+        tasks = self.coverage.tasks
+        return f"; {tasks['real']} of {counted(tasks['of'], 'task')} ran for real" if tasks["of"] else ""
+
+    @property
+    def _outcome(self) -> str:
         if self.finding_count:
             return f"{counted(self.finding_count, 'violation')} found"
+        if self.untested:
+            return "failed, because --real could not run the tasks"
         counts = {"warning": len(self.warnings), "coverage gap": len(self.gaps)}
         if not (caveats := [counted(count, noun) for noun, count in counts.items() if count]):
             return "no violations: all invariants held in every run"
@@ -85,7 +101,8 @@ def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = No
     if summary is not None and summary.sweep.explored:
         if assessment.color == "green":
             is_complete = all(entry.tried == entry.there_are for entry in summary.sweep.explored.values())
-            yield paint(f"{explored_faults(summary.sweep)}: {'all' if is_complete else 'these'} survived", "green")
+            outcome = f"{explored_faults(summary.sweep)}: {'all' if is_complete else 'these'} survived"
+            yield paint(f"{outcome}{assessment.real_share}", "green")
             return
         yield f"tried: {explored_faults(summary.sweep)}"
     if not assessment.finding_count and (summary is not None or assessment.color == "red"):

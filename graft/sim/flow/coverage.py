@@ -53,6 +53,9 @@ class FlowCoverage:
     gaps: set[Gap] = Factory(set)  # those that a single run shows
     mocked: set[str] = Factory(set)  # the functions and commands that could have been real
     task_faults: set[str] = Factory(set)  # the names of the faults that were injected inside tasks
+    unrunnable: set[str] = Factory(set)  # the tasks that `--real` had to mock
+    raised: set[str] = Factory(set)  # the real tasks whose last call raised an exception
+    invented: dict[str, str] = Factory(dict)  # a description of each invented value, by step and in order
 
     def merge(self, other: FlowCoverage) -> None:
         self.ran |= other.ran
@@ -67,6 +70,9 @@ class FlowCoverage:
         self.gaps |= other.gaps
         self.mocked |= other.mocked
         self.task_faults |= other.task_faults
+        self.unrunnable |= other.unrunnable
+        self.raised |= other.raised
+        self.invented |= other.invented
 
     def outcomes_of(self, step: str, keyword: str) -> tuple[bool, ...]:
         return tuple(value for value in (True, False) if (step, keyword, value) in self.outcomes)
@@ -87,7 +93,8 @@ class CoverageReport:
     """The coverage of a simulation. Steps are in plan order, and include undos and checks.
 
     `mocked` lists the steps that `--real` would run. `task_faults` holds, for each kind of fault inside tasks, how many
-    of its points were `tried`, out `of` how many.
+    of its points were `tried`, out `of` how many. `tasks` holds how many of the flow's functions and commands were
+    `real`, out `of` how many.
     """
 
     ran: tuple[str, ...] = ()
@@ -98,6 +105,7 @@ class CoverageReport:
     gaps: tuple[Gap, ...] = ()
     mocked: tuple[str, ...] = ()
     task_faults: Mapping[str, Mapping[str, int]] = Factory(dict)
+    tasks: Mapping[str, int] = Factory(lambda: {"real": 0, "of": 0})
 
     def record(self) -> dict[str, Any]:
         """Return the JSON form."""
@@ -178,5 +186,6 @@ def _catch_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Ga
         for target, errors in {sibling(name, rule.to): rule.on for rule in node.catch}.items():
             if name in covered.ran and (name, target) not in covered.caught:
                 text = f"the `catch` from `{name}` to `{target}` was never taken: {', '.join(errors)}"
-                table = mock_table(f"{name}/STEP" if node.action.is_scope else name)
+                inner = (path for path in nodes if path.startswith(f"{name}/") and nodes[path].action.is_task)
+                table = mock_table(next(inner, name) if node.action.is_scope else name)
                 yield Gap("catch", name, text, f'inject such an error: {table} fails = {{ "TYPE" = 0.1 }}')

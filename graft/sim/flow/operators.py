@@ -19,8 +19,8 @@ from graft.errors import AbsentValue
 from graft.ids import StepKey
 from graft.plan import Node
 from graft.plan.actions import WaitAction
-from graft.plan.calls import CONTINUED_WAIT
-from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation
+from graft.plan.calls import CONTINUED_WAIT, describe_signal
+from graft.plan.sim_settings import NO_ANSWER, Mock, Simulation, mock_table
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import FlowMember, KnownSteps
@@ -76,8 +76,8 @@ class Operators:
                 self.cluster.after(known.took_us, self._submit, answer)
             return
         if node.doc == CONTINUED_WAIT and not mock.recorded:  # the same payload would be set aside forever
-            text = f"the type of the signal `{action.signal}` refuses its simulated payload"
-            self.gaps.add(Gap("step", name, text, "give the signal a valid payload with a mock"))
+            text = f"the type of {describe_signal(action.signal)} refuses its simulated payload"
+            self.gaps.add(Gap("step", name, text, f"supply a valid one: {mock_table(name)} returns = …"))
             return
         payload = self._payload(node, action, name)
         if mock.recorded:
@@ -91,7 +91,7 @@ class Operators:
         else:
             value = msgspec.json.encode(form_answer(action, path, payload, "ann", orchestrator.values.clock))
             answer = AnswerWait(key[0], path, key[1], key[2], value=value, note="approved by ann")
-        verb = f"sends the signal `{action.signal}` to" if action.signal else "rejects" if failure else "approves"
+        verb = f"sends {describe_signal(action.signal)} to" if action.signal else "rejects" if failure else "approves"
         self.cluster.after(delay, self._answer, self._history, f"{verb} `{label}`", key, answer)
 
     def _answer(self, history: int, action: str, key: StepKey, answer: AnswerWait) -> None:

@@ -26,7 +26,7 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
-from graft.plan.calls import is_function, needs_coroutine
+from graft.plan.calls import describe_signal, is_function, needs_coroutine
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.records import INPUTS
 from graft.plan.sim_settings import LOST_REPLY, OCCURRENCE, Mock, Simulation
@@ -338,6 +338,7 @@ class MockWorker:
         self.running: dict[tuple[str, StepKey, int], MockAttempt] = {}
         self._frozen: dict[AttemptHost, list[partial[None]]] = {}  # calls that wait for the thaw
         self.called = set[str]()  # the steps that ran real code
+        self.invented: dict[str, str] = {}  # a description of each invented value, by step and in order
         self.unrunnable: Container[str] = ()  # the steps that are mocked because their real code cannot run
         self.varied = VariedResults()
         self.streams = Streams()
@@ -644,7 +645,9 @@ class MockWorker:
                 return self.functions.result(node, name, path, self._programs[mock.returns](lookup))
             if mock.recorded:
                 return self.functions.result(node, name, path, recorded_value(mock.recorded, path))
-            return self.functions.result(node, name, path, response=self.world.responses.get(key))
+            return self._invent(
+                name, node, self.functions.result(node, name, path, response=self.world.responses.get(key))
+            )
         if mock is not None and mock.returns is not None:
             return self._programs[mock.returns](lookup)
         shape, answer = self.shape(name, node), self.world.responses.get(key)
@@ -653,9 +656,16 @@ class MockWorker:
             example = recorded_value(mock.recorded, key.partition(":")[2])
             answer = example if answer is None else answer
         if answer is None:
-            return self.varied.get(name, key, example)
+            return self._invent(name, node, self.varied.get(name, key, example))
         merged = example | answer if isinstance(example, dict) and isinstance(answer, dict) else answer
         return example if problems(shape.type, merged) else merged
+
+    def _invent(self, name: str, node: Node | None, value: Any) -> Any:
+        """Note that a step gets a result which the user has not supplied, and return it."""
+        if value is not None:
+            signal = "" if node is None else getattr(node.action, "signal", "")
+            self.invented[name] = describe_signal(signal) if signal else f"the result of `{name}`"
+        return value
 
     # Frozen members
 

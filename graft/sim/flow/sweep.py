@@ -32,7 +32,6 @@ from graft.plan.sim_settings import (
     Mock,
     Simulation,
     fault_kinds,
-    mock_table,
 )
 from graft.plan.validators import without_validators
 from graft.platform.system import tune_memory
@@ -43,14 +42,15 @@ from graft.sim.flow.cooperation.coordinator import MISSING_RUN
 from graft.sim.flow.coverage import CoverageReport, FlowCoverage, Gap, report_coverage
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding, planned_steps
-from graft.sim.flow.mock_values import is_unconstrained
 from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.regions import with_regions
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
-from graft.sim.flow.steps import known_name, step_name, task_name
+from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.task_faults import END, TASK_FAULT_NOUNS, TaskPoint, named_faults, sampling_ranks, step_error
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
+from graft.sim.flow.verdict.invented import explain_failure
+from graft.sim.flow.verdict.tasks import nothing_real, task_steps, unreached_tasks
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, mocked_failure, run_trial
 from graft.sim.shrinking import Shrinker
 
@@ -233,34 +233,16 @@ class FlowSimulator:
         return result if finding is None else evolve(result, findings=(finding,))
 
     def check_results(self) -> None:
-        """Raise `UsageError` if the baseline fails only because of its mocked results."""
-        baseline, results = self.baseline, self.scenario.simulation.results
+        """Raise `UsageError` if the baseline fails, which its invented values may explain."""
+        baseline = self.baseline
         if any(finding.rule == MISSING_RUN for finding in baseline.findings):
             return  # That finding has the better hint.
         if baseline.status != "failed" or baseline.error.partition(":")[0] in SLOW_ERRORS:
             return
-        unknown = [
-            name for name in dict.fromkeys(map(step_name, baseline.course.steps)) if is_unconstrained(results.get(name))
-        ]
-        unknown = unknown if self.scenario.program is None else list(self.scenario.program.untyped)
-        advice = f"its steps are mocked; set their results: {mock_table(unknown[0] if unknown else 'STEP')} returns = …"
-        if baseline.coverage.real and re.match(r"python\.TypeError: (argument|cannot restore) ", baseline.error):
-            advice += f"; a value such as a DataFrame must come from a real task: {mock_table('STEP')} real = true"
-        elif baseline.coverage.real:
-            advice = "give real tasks their input with [sim] params or setup, or mock the step: "
-            advice += f"{mock_table('STEP')} real = false"
-        if " in `params." in baseline.error:
-            advice = "set the params: [sim] params = { NAME = … }"
-        for gap in sorted(baseline.coverage.gaps, key=lambda gap: gap.text):
-            if gap.kind in ("run", "signal"):
-                advice += f"\n  {gap.text}: {gap.hint}"
-        raise UsageError(
-            f"the run fails even without faults: {baseline.error}",
-            hint=f"{advice}\n  `graft sim FLOW --seed 0 --only none` shows the trace",
-        )
+        raise explain_failure(self.scenario, baseline)
 
     def coverage_gaps(self, *sweeps: FlowSweep) -> list[str]:
-        """Describe coverage gaps: requested faults and `sometimes` conditions that never occurred."""
+        """Describe the gaps that always fail, such as requested faults and conditions that never occurred."""
         simulation = self.scenario.simulation
         gaps = [
             f"the fault `{name}` was never injected"
@@ -268,11 +250,16 @@ class FlowSimulator:
             if not any(sweep.fired[kind] for sweep in sweeps for kind in fault_kinds(name))
         ]
         gaps += (f"no step is named `{name}`" for name in self._unknown_steps(sweeps))
+        gaps += self.untested_code(*sweeps)
         return gaps + [
             f"no run satisfied: {invariant.text}"
             for invariant in simulation.invariants
             if invariant.kind == "sometimes" and not any(invariant.text in sweep.seen for sweep in sweeps)
         ]
+
+    def untested_code(self, *sweeps: FlowSweep) -> list[str]:
+        """Describe the failure of `--real` to run any task, if it did fail."""
+        return list(nothing_real(_merged_coverage(sweeps)))
 
     def _has_untested_end(self) -> bool:
         """Return whether the runs were stopped early, although the flow is not meant to be endless."""
@@ -294,9 +281,7 @@ class FlowSimulator:
 
     def coverage_report(self, *sweeps: FlowSweep) -> CoverageReport:
         """Report what the sweeps tested, and what they left out."""
-        covered = FlowCoverage()
-        for sweep in sweeps:
-            covered.merge(sweep.coverage)
+        covered = _merged_coverage(sweeps)
         planned = planned_steps(without_validators(self.scenario.cluster.graph.plan))
         nodes = {name: step.node for name, step in planned.items()}
         gaps: list[Gap] = [*invariant_gaps(self.scenario.simulation, nodes, covered)]
@@ -310,12 +295,17 @@ class FlowSimulator:
             text = f"the flow did not end in {MAX_ROUNDS} rounds of calls, so runs stopped without their final checks"
             gaps.append(Gap("endless", "", text, "if it should end, set results or params in [sim] that end it sooner"))
         nodes = dict(sorted(covered.calls.items())) | nodes
+        unreached = list(unreached_tasks(self.scenario, nodes, covered))
+        gaps += unreached
+        tasks = {"real": len(covered.real), "of": len(covered.real.union(task_steps(nodes))) + len(unreached)}
         counts = self._task_fault_counts(covered)
         for kind, count in counts.items():
             if untried := count["of"] - count["tried"]:
                 text = f"{untried} of {counted(count['of'], TASK_FAULT_NOUNS[kind])} in real tasks"
                 gaps.append(Gap("real", kind, text, f"use --seeds {self.seeds_for_tasks} to try them all"))
-        return evolve(report_coverage(nodes, covered, gaps), task_faults=counts)
+        report = report_coverage(nodes, covered, gaps)
+        never_ran = (*report.never_ran, *(gap.subject for gap in unreached))
+        return evolve(report, never_ran=never_ran, task_faults=counts, tasks=tasks)
 
     def _task_fault_counts(self, covered: FlowCoverage) -> dict[str, dict[str, int]]:
         faults = [trial.faults[-1] for trial in self.task_trials]
@@ -341,6 +331,13 @@ class FlowSimulator:
         shrinker = Shrinker(result, self.replay, lambda run: any(other.key == finding.key for other in run.findings))
         shrinker.remove_faults(lambda best: best.struck, lambda best, names: evolve(best.trial, only=frozenset(names)))
         return shrinker.best
+
+
+def _merged_coverage(sweeps: Iterable[FlowSweep]) -> FlowCoverage:
+    covered = FlowCoverage()
+    for sweep in sweeps:
+        covered.merge(sweep.coverage)
+    return covered
 
 
 def _with_faults(trial: FlowTrial, faults: Iterable[Fault]) -> FlowTrial:

@@ -15,7 +15,7 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.engine import Applied, Happened, invariants
 from graft.engine.commands import Command
-from graft.engine.driver.state.reasons import display_title
+from graft.engine.driver.state.reasons import display_title, plain_reason
 from graft.engine.records import NONE, UNDO, Run
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import AbsentValue, UsageError
@@ -23,7 +23,7 @@ from graft.expressions import ProgramCache
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import FailAction, PeerAction
-from graft.plan.calls import FUNCTION_NAME
+from graft.plan.calls import FUNCTION_NAME, REQUEST_PREFIX
 from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
     DUPLICATE_RUN,
@@ -595,7 +595,7 @@ class FlowWorld:
             elif status == "waiting" and reason.startswith(AWAITING):
                 continue
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
-                self.log(f"`{path}` is {status.replace('_', ' ')}{f': {reason}' if reason else ''}")
+                self.log(f"`{path}` is {status.replace('_', ' ')}{f': {_shown_reason(reason)}' if reason else ''}")
 
     def other_run_started(self, run: SimulatedRun, record: Run) -> None:
         starter = f" by `{self.cluster.labels.run(record.starter)}`" if record.starter else ""
@@ -630,7 +630,7 @@ class FlowWorld:
 
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
-        self.log(f"`{path}` waits for an answer: {reason}")
+        self.log(f"`{path}` waits for an answer: {_shown_reason(reason)}")
         state = process.orchestrator.engine.state
         mailbox = self.others.signals.mailbox(state, state.steps[key]) if key in state.steps else None
         simulation = self.scenario.simulation
@@ -691,7 +691,8 @@ class FlowWorld:
                     run.error += f" at {location}"
             if status in _RUN_VERBS:
                 self.log(
-                    f"{self._run_label(run)} {_RUN_VERBS[status]}{f': {reason}' if reason != self._reason else ''}"
+                    f"{self._run_label(run)} {_RUN_VERBS[status]}"
+                    f"{f': {_shown_reason(reason)}' if reason != self._reason else ''}"
                 )
                 self._reason = reason
             deadline = self.scenario.cluster.graph.plan.root.timeout_ms
@@ -1045,7 +1046,7 @@ class FlowWorld:
                 if step.status in ("waiting", "queued", "uncertain") and not step.is_suspended:
                     reason = waits.step_reason(step) if step.status == "queued" else step.reason
                     path = self.cluster.step_path(leader, (step.run, step.scope, step.ordinal))
-                    blocked.append(f"`{path}` is {step.status}: {reason}")
+                    blocked.append(f"`{path}` is {step.status}: {_shown_reason(reason)}")
         return "; ".join(blocked[:3]) or "it is waiting for running steps"
 
     def _mocked_by_default(self) -> Iterator[str]:
@@ -1060,6 +1061,8 @@ class FlowWorld:
         coverage.merge(self._call_coverage())
         coverage.gaps.update(self.scenario.mocked, self.trial.mocked, self.scenario.unchecked)
         coverage.mocked.update(self._mocked_by_default())
+        coverage.unrunnable.update(gap.subject for gap in (*self.scenario.mocked, *self.trial.mocked))
+        coverage.invented.update(self.steps.invented)
         coverage.gaps.update(self.others.gaps(is_abandoned=self.is_abandoned))
         for finding in self.others.missing_findings():
             # It comes first, since it is the likely cause of the others.
@@ -1124,7 +1127,12 @@ def _summarize_error(error: ErrorRecord) -> str:
         f"{leaf.type}: {display_title(leaf.type, leaf.title)}{f' ({leaf.node})' if leaf.node else ''}"
         for leaf in error.leaves()
     ]
-    return "; ".join(leaves[:2])
+    return "; ".join(map(plain_reason, leaves[:2]))
+
+
+def _shown_reason(reason: str) -> str:
+    """Reword a stored reason, in which a request is a signal with a prefix, and an exception's type is repeated."""
+    return plain_reason(reason.replace(f"{SIGNAL}{REQUEST_PREFIX}", "request: "))
 
 
 _PREDICTIONS: Final = {

@@ -7,7 +7,7 @@ import os
 import random
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
@@ -30,6 +30,7 @@ from graft.sim.flow.task_faults import END
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.effects import EffectObserver
+from graft.sim.full.fakes import FakeObserver
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
@@ -135,6 +136,22 @@ class RunEnvironment:
         assert self.sandbox.view is not None
         return EffectObserver(self.sandbox.view)
 
+    @cached_property
+    def _fakes(self) -> FakeObserver | None:
+        """The observer of the user's fakes, if the run has no faults and there may be any."""
+        if self._is_reference or self.world.trial.only != frozenset() or not (self._setup or self._snapshot):
+            return None
+        fakes = FakeObserver([self._setup, self._snapshot], self._early_snapshot, self.world.covered.gaps)
+        self.sandbox.enter_context(patched(fakes.replacements()))
+        return fakes
+
+    def _early_snapshot(self) -> Any:
+        """Return the user's snapshot, or None if it fails, as it may before the tasks have created its state."""
+        name = self._settings.snapshot
+        with suppress(Exception), self.sandbox.confine(name, None, Sources(self.clock, stream(0, name))):
+            return None if self._snapshot is None else _plain(self._snapshot())
+        return None
+
     # Calls
 
     async def start_call(self, assignment: Assignment, member: str, is_host_alive: Callable[[], bool]) -> TaskCall:
@@ -179,7 +196,10 @@ class RunEnvironment:
         random.seed(rng.u64())
         sources, send = Sources(self.clock, rng, call), partial(self.router.send, call)
         try:
-            with self.sandbox.confine(assignment.path, None, sources, call, send):
+            with (
+                nullcontext() if self._fakes is None else self._fakes.watch(call),
+                self.sandbox.confine(assignment.path, None, sources, call, send),
+            ):
                 yield view
         finally:
             self.observer.stamp(self.clock.now())
@@ -343,6 +363,7 @@ class RunEnvironment:
             set() if observer is None else observer.transient,
             partial(is_ignored, patterns=self._settings.ignore),
         )
+        self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:
             text = f"`{name}` runs a program, which was interrupted only before and after"
             self.world.covered.gaps.add(Gap("real", name, text))

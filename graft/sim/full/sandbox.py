@@ -52,7 +52,11 @@ SQL_READS: Final = frozenset(
 JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked, but not reported
 HINT: Final = (
     f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
-    "`tempfile`, may not use the network, and may start programs only with --real; route HTTP requests with [sim.http]"
+    "`tempfile`, and may start programs only with --real"
+)
+NETWORK_HINT: Final = (
+    "a real task may not use the network: declare the variable that holds the address of a PostgreSQL or Redis server, "
+    'as in [sim.services] DATABASE_URL = "postgresql", or route HTTP requests with [sim.http]'
 )
 PROGRAM_EVENTS: Final = ("subprocess.Popen", "os.system")
 
@@ -279,7 +283,7 @@ class _Confinement:
             return
         if self.call is not None:
             self.call.check_alive()
-        self.sandbox.block(self.step, operation, HINT)
+        self.sandbox.block(self.step, operation, NETWORK_HINT if event.startswith(("socket.", "http.")) else HINT)
 
 
 def _is_subprocess(event: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import (
     ExitStack,
     contextmanager,
@@ -20,7 +20,7 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from graft.plan.sim_settings import Simulation
+from graft.plan.sim_settings import Simulation, mock_table
 from graft.sim.disk import DiskImage
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import FlowMember, NotSimulated
@@ -224,8 +224,16 @@ def _check_runnable(tasks: RunEnvironment) -> None:
         is_command = call.assignment.node.kind != "python"
         if call.error and (is_command or has_mocks) and call.name not in world.scenario.simulation.real_steps:
             remedy = "it has no network, and can write only below the working directory"
-            remedy = remedy if is_command else "set the results of the mocked steps that it depends on"
+            remedy = remedy if is_command else _input_remedy(world.steps.invented)
             raise NotSimulated(call.assignment.path, f"it fails without faults: {call.error[:300]}", remedy)
+
+
+def _input_remedy(invented: Mapping[str, str]) -> str:
+    """Say how to give a function the input that it may lack. `invented` describes the invented values, by step."""
+    if not invented:
+        return "give it its input with [sim] params or setup"
+    name = next(reversed(invented))
+    return f"if it fails on an invented value such as {invented[name]}, supply that: {mock_table(name)} returns = …"
 
 
 @contextmanager

@@ -6,7 +6,7 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from types import CodeType, ModuleType
@@ -23,6 +23,7 @@ from graft.plan.sim_settings import OtherFlow, Simulation
 from graft.plan.types import problems
 from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
+from graft.sim.in_process.reachable import reachable_tasks
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, import_target
 from graft.usercode.source_tracking import is_project_code
@@ -63,7 +64,7 @@ class Program:
     def target_of(self, task: Any) -> str:
         """Return the target for a task or a flow, which is its importable name if it has one."""
         function = function_of(task)
-        target = f"{function.__module__}:{re.sub('[<>]', '', function.__qualname__)}"
+        target = _default_target(function)
         while function_of(self._objects.setdefault(target, task)) is not function:
             target += "_"
         return target
@@ -130,6 +131,14 @@ class Program:
                         examples[param.name] = value
         return examples
 
+    def tasks_besides(self, targets: Iterable[str]) -> list[Any]:
+        """Return the functions of the tasks that the async flows can call, except those with one of these targets."""
+        flows = [entry.function for entry in self._functions.values() if entry.flow is not None]
+        # `target_of` adds underscores to tell apart functions of the same name, which count as one task here.
+        tasks = {_default_target(task).rstrip("_"): task for task in reachable_tasks(flows, _is_in_project)}
+        known = {target.rstrip("_") for target in targets}
+        return [tasks[target] for target in sorted(tasks.keys() - known)]
+
     def mentioned_names(self) -> set[str]:
         """Return the names and strings in the code of the async flows and their helpers.
 
@@ -152,6 +161,10 @@ class Program:
 
 def function_of(task: Any) -> Any:
     return getattr(task, "__graft_function__", task)
+
+
+def _default_target(function: Any) -> str:
+    return f"{function.__module__}:{re.sub('[<>]', '', function.__qualname__)}"
 
 
 def _is_in_project(module: ModuleType | None) -> bool:

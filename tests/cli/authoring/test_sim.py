@@ -89,7 +89,7 @@ def test_correct_flow_has_no_violations(graft: Graft) -> None:
     result = graft("sim", str(EXAMPLES / "hello"), "--seeds", "20")
     assert (result.code, result.err) == (0, "")
     assert "20 runs in " in result.out
-    assert "no violations: all invariants held in every run\n" in result.out
+    assert "no violations: all invariants held in every run; 0 of 2 tasks ran for real\n" in result.out
 
 
 def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
@@ -135,7 +135,7 @@ def test_results_do_not_depend_on_job_count(graft: Graft) -> None:
 def test_budget_limits_exploration(graft: Graft) -> None:
     result = graft("sim", str(EXAMPLES / "hello"), "--explore", "--budget", "1ms")
     assert result.code == 0
-    assert re.search(r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived$", result.out, re.MULTILINE)
+    assert re.search(r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived; 0 of \d+ tasks? ran for real$", result.out, re.MULTILINE)
 
 
 def test_unknown_fault_number_is_rejected(graft: Graft) -> None:

@@ -246,7 +246,10 @@ class SimulationReport:
         options, scene, runs = self._options, tier.simulator.scenario, [run for _, run in self._runs]
         coverage = tier.simulator.coverage_report(tier.sweep) if summary is None else summary.coverage
         finding_count = sum(run.finding is not None for run in runs)
-        assessment = Assessment(coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection)
+        untested = tier.simulator.untested_code(tier.sweep)
+        assessment = Assessment(
+            coverage, finding_count, summary, options.strict, tier.run_warnings, tier.protection, untested
+        )
         if not options.as_json:
             out("\n".join(summary_lines(assessment, self._printer.paint, width(sys.stdout))))
         elif summary is not None:
@@ -268,7 +271,9 @@ def _run_coverage(tier: TierRuns, result: FlowResult) -> dict[str, Any]:
     sweep = FlowSweep()
     sweep.add(result)
     advice = {"advice": [warning.record() for warning in tier.run_warnings]} if tier.run_warnings else {}
-    return {"coverage": tier.simulator.coverage_report(sweep).record(), **advice, **_protection_record(tier)}
+    untested = {"not_tested": texts} if (texts := tier.simulator.untested_code(sweep)) else {}
+    coverage = tier.simulator.coverage_report(sweep).record()
+    return {"coverage": coverage, **advice, **untested, **_protection_record(tier)}
 
 
 def _protection_record(tier: TierRuns) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from graft.engine.commands import StartRun
 from graft.engine.records import NONE, Run
 from graft.ids import StepKey
 from graft.plan.actions import PeerAction
-from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.calls import describe_signal
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.sim_settings import Simulation, mock_table
 from graft.sim.flow.cluster import FlowCluster
@@ -169,9 +169,8 @@ class Coordinator:
             yield Gap("run", missing.name, text, _supply_hint(missing))
         for mailbox, name in self.deferred.items():
             if not (self.signals.is_internal(mailbox) or self.signals.invented[mailbox]):
-                noun = "request" if mailbox.signal.startswith(REQUEST_PREFIX) else "signal"
-                text = f"nothing has sent the {noun} `{mailbox.signal.removeprefix(REQUEST_PREFIX)}`"
-                yield Gap("signal", name, text, f'if it comes from outside, set {mock_table(name)} latency = "1s"')
+                hint = f'if it comes from outside, mock the step that waits for it: {mock_table(name)} latency = "1s"'
+                yield Gap("signal", name, f"nothing has sent {describe_signal(mailbox.signal)}", hint)
 
 
 def _supply_hint(missing: Missing) -> str:

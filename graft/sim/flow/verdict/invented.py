@@ -1,0 +1,77 @@
+"""The explanation of a run that fails without faults.
+
+The simulator invents the results of mocked steps, the data of signals and requests, and required params. A correct flow
+may fail on such a value, so that failure is a request for input and not a finding.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from graft.errors import UsageError
+from graft.formatting import join_names
+from graft.plan.calls import is_async
+from graft.plan.sim_settings import mock_table
+from graft.sim.flow.mock_values import is_unconstrained
+from graft.sim.flow.steps import task_name
+from graft.sim.flow.world import FlowResult, Scenario
+
+MAX_NAMED: Final = 3  # of the invented values
+_UNRESTORABLE: Final = re.compile(r"python\.TypeError: (argument|cannot restore) ")
+
+
+def explain_failure(scenario: Scenario, result: FlowResult) -> UsageError:
+    """Return the error for a run that has failed without faults."""
+    summary, hints = describe_failure(scenario, result)
+    hints.append("add `--seed 0 --only none` to `graft sim` to see the trace")
+    return UsageError(summary, hint="\n".join(hints))
+
+
+def describe_failure(scenario: Scenario, result: FlowResult) -> tuple[str, list[str]]:
+    """Return a summary of a failed run, and hints that name its invented values and say how to supply them."""
+    steps = _invented_results(scenario, result)[:MAX_NAMED]
+    params = _invented_params(scenario)[:MAX_NAMED]
+    subjects = [result.coverage.invented[name] for name in steps] + [f"the param `{name}`" for name in params]
+    hints = list(_hints(scenario, result, steps, params))
+    if not subjects:
+        return f"the run fails even without faults: {result.error}", hints
+    summary = f"the run fails even without faults, on invented values: {result.error}"
+    return summary, [f"the flow may be correct, because the simulator has invented {join_names(subjects)}", *hints]
+
+
+def _hints(scenario: Scenario, result: FlowResult, steps: Sequence[str], params: Sequence[str]) -> Iterator[str]:
+    gaps = sorted(result.coverage.gaps, key=lambda gap: gap.text)
+    for name in steps:
+        if name in result.coverage.unrunnable:
+            yield from (f"{gap.text}\n{gap.hint}" for gap in gaps if gap.subject == name)
+        yield f"supply {result.coverage.invented[name]}: {mock_table(name)} returns = …"
+    if steps and result.coverage.real and _UNRESTORABLE.match(result.error):
+        yield f"a value such as a DataFrame must come from a real task: {mock_table(steps[0])} real = true"
+    if params or " in `params." in result.error:
+        yield f"set the params: [sim] params = {{ {', '.join(f'{name} = …' for name in params or ['NAME'])} }}"
+    for name in sorted(result.coverage.raised):
+        yield f"give `{name}` its input with [sim] params or setup, or mock it: {mock_table(name)} real = false"
+    yield from (f"{gap.text}: {gap.hint}" for gap in gaps if gap.kind in ("run", "signal"))
+
+
+def _invented_results(scenario: Scenario, result: FlowResult) -> list[str]:
+    """Return the steps that got an invented value. Those without a precise type come first, and then the latest."""
+    names = [name for name in reversed(result.coverage.invented) if task_name(name) == name]
+    if scenario.program is None:
+        return sorted(names, key=lambda name: not is_unconstrained(scenario.simulation.results.get(name)))
+    untyped = scenario.program.untyped
+    return sorted(names, key=lambda name: name not in untyped)
+
+
+def _invented_params(scenario: Scenario) -> list[str]:
+    """Return the required params that the user has not set."""
+    flow = scenario.cluster.graph.plan.root
+    simulation = scenario.simulation
+    given = set(simulation.params).union(*(run.params for run in simulation.runs))
+    if scenario.program is not None and is_async(flow):
+        # The examples for an async flow have been added to the user's params.
+        examples = scenario.program.example_params(flow)
+        given -= {name for name, value in examples.items() if simulation.params.get(name) == value}
+    return [param.name for param in flow.params if param.default is None and param.name not in given]

@@ -1,0 +1,60 @@
+"""The tasks of a flow, which are its Python functions and commands, and how many of them really ran."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from graft.formatting import join_names
+from graft.plan import Node
+from graft.plan.actions import PythonAction
+from graft.plan.calls import is_function
+from graft.plan.sim_settings import REAL_KINDS, mock_table
+from graft.plan.validators import is_validator
+from graft.sim.flow.coverage import FlowCoverage, Gap
+from graft.sim.flow.world import Scenario
+
+
+def task_steps(nodes: Mapping[str, Node]) -> list[str]:
+    """Return the names of the steps that `--real` can run."""
+    return [
+        name
+        for name, node in nodes.items()
+        if node.kind in REAL_KINDS and not is_function(node) and not is_validator(node.name)
+    ]
+
+
+def unreached_tasks(scenario: Scenario, nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Gap]:
+    """Yield a gap for each task that an async flow can call, and that none of `nodes` runs."""
+    if scenario.program is None:
+        return
+    targets = [node.action.target for node in nodes.values() if isinstance(node.action, PythonAction)]
+    # Tasks with the same name share an entry in `nodes`, so a matching name has to count as reached too.
+    names = {node.name for node in nodes.values()}
+    for function in scenario.program.tasks_besides(targets):
+        if (name := function.__name__) not in names:
+            yield Gap("step", name, f"`{name}`{_location(function)} never ran", _unreached_hint(covered))
+
+
+def _unreached_hint(covered: FlowCoverage) -> str:
+    hint = "add a run with params that lead to it: [[sim.runs]] params = { … }"
+    if not covered.invented:
+        return hint
+    # The data of a signal or a request is more likely to choose a branch than the result of a task is.
+    name = min(covered.invented, key=covered.calls.__contains__)
+    supply = f"supply that: {mock_table(name)} returns = …"
+    return f"if it depends on an invented value such as {covered.invented[name]}, {supply}\notherwise {hint}"
+
+
+def _location(function: Any) -> str:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return "" if code is None else f" ({os.path.basename(code.co_filename)}:{code.co_firstlineno})"
+
+
+def nothing_real(covered: FlowCoverage) -> Iterator[str]:
+    """Yield a failure if `--real` had to mock a task, and ran none. A task with `real = false` counts neither way."""
+    if covered.unrunnable and not covered.real:
+        names = [f"`{name}`" for name in sorted(covered.unrunnable)]
+        yield f"--real had to mock every task that it reached: {join_names(names)}"
