@@ -69,6 +69,14 @@ RUN_FAULTS: Final[dict[str, str]] = {
 }
 """Faults that many correct flows do not tolerate, and are therefore off by default."""
 
+CANCEL: Final = "cancel"
+LATE_ERROR: Final = "late_error"
+TARGETED_FAULTS: Final[dict[str, str]] = {
+    LATE_ERROR: "a step has its effect, and then it and its retries fail",
+    CANCEL: "a user cancels the run during a step or a wait; unless named, only with `--real`",
+}
+"""Faults that a sweep tries at each step, in runs that come in addition to those of its seeds."""
+
 FAULTS: Final[dict[str, str]] = {
     "crash": "a member crashes and restarts within two seconds",
     "outage": "a member crashes and stays down until its lease expires",
@@ -84,6 +92,7 @@ FAULTS: Final[dict[str, str]] = {
     "preemption": "a job on an external executor is preempted after it has had its effect",
     "executor_outage": "the external executors are unreachable, sometimes beyond `confirm_timeout`; core tier only",
     "no_answer": "an approval or a signal never arrives",
+    **TARGETED_FAULTS,
     **TASK_FAULTS,
     **{name: f"{text}; only if named, with real tasks" for name, text in RUN_FAULTS.items()},
     **{name: f"{text}; full tier only" for name, text in FULL_TIER_FAULTS.items()},
@@ -96,11 +105,12 @@ FAULT_CLASSES: Final[dict[str, tuple[str, ...]]] = {
     "network": ("partition", "lost_messages"),
     "disks": ("torn_write", "slow_disk", "full_disk", "failed_write", "rotten_entry", "lost_disk"),
     "clocks": ("clock_jump",),
-    "steps": ("step_error", "lost_reply"),
+    "steps": ("step_error", "lost_reply", LATE_ERROR),
     "tasks": tuple(TASK_FAULTS),
     "runs": tuple(RUN_FAULTS),
     "executors": ("preemption", "executor_outage"),
     "people": ("no_answer", "paused_run"),
+    "cancellation": (CANCEL,),
     "regions": tuple(REGION_FAULTS),
 }
 """Named groups of faults."""
@@ -197,7 +207,7 @@ class Mock(msgspec.Struct, frozen=True):
     """The simulated behaviour of a step.
 
     Attributes:
-        fails: Probabilities of error types, `lost_reply` and `no_answer`.
+        fails: Probabilities of error types, `lost_reply`, `late_error` and `no_answer`.
         errors: The errors of its first attempts, in order.
         recorded: Its results in a recorded run, by path. `recorded_state` and `recorded_ms` hold the state updates
             and durations. Explicit settings take precedence.
@@ -308,6 +318,11 @@ class Simulation:
     @property
     def has_real_steps(self) -> bool:
         return self.runs_all or bool(self.real_steps)
+
+    @property
+    def named_faults(self) -> set[str]:
+        """The kinds of fault that the user has selected one by one, rather than through a larger class."""
+        return {kinds[0] for kinds in map(fault_kinds, self.faults) if len(kinds) == 1}
 
     def is_real(self, name: str, kind: str) -> bool:
         """Return whether a step of this node kind is meant to run its real code."""

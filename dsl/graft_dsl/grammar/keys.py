@@ -162,7 +162,7 @@ MOCK = Fields(
         "fails": KeySpec(
             TableOf(Number(0, 1), "error type"),
             "failure probability per attempt, by error type (0 disables one); `lost_reply` applies the effect but "
-            "drops the response; a `wait` accepts `rejected` and `no_answer`",
+            "drops the response, and `late_error` applies it and fails; a `wait` accepts `rejected` and `no_answer`",
         ),
         "errors": KeySpec(ListOf(ErrorType(), min_length=1), "the errors of the first attempts, in order"),
         "may_stay": KeySpec(Bool(), "allow the step's effect to remain after the run fails"),
@@ -206,7 +206,8 @@ SIM = Fields(
     {
         "members": KeySpec(Integer(1, 7), "the cluster size (default: 3)"),
         "faults": KeySpec(
-            ListOf(OneOf((*FAULTS, *FAULT_CLASSES))), "the faults to inject (default: all but `regions` and `runs`)"
+            ListOf(OneOf((*FAULTS, *FAULT_CLASSES))),
+            "the faults to inject (default: all but `regions`, `runs` and, without `--real`, `cancel`)",
         ),
         "params": KeySpec(TableOf(Anything()), "params for all runs"),
         "runs": KeySpec(ListOf(SIM_RUN, min_length=1), "concurrent runs to simulate (default: one)"),

@@ -21,6 +21,7 @@ from graft.plan.params import limit_problems
 from graft.plan.sim_settings import (
     INTERACTION_VARIABLES,
     INVARIANT_KINDS,
+    LATE_ERROR,
     LOST_REPLY,
     MAX_STEPS,
     MEASURES,
@@ -298,7 +299,7 @@ def _check_state_update(flow: FlowDecl, typing: ExpressionTyper, step: Simulated
 
 def _check_failures(flow: FlowDecl, kind: str, mock: Any, at: At) -> None:
     probabilities: dict[str, float] = {}
-    own = _WAIT_ERRORS if kind == "wait" else (LOST_REPLY,)
+    own = _WAIT_ERRORS if kind == "wait" else (LOST_REPLY, LATE_ERROR)
     for name, chance in mock.get("fails", {}).items():
         try:
             if kind == "wait" and name not in own:

@@ -35,7 +35,7 @@ from graft.sim.flow.counterexamples import replay_command
 from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds
+from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds, run_sweep
 from graft.sim.flow.world import FlowResult, FlowTrial
 from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
@@ -169,7 +169,7 @@ class SweepSummary:
         """Return the JSON summary."""
         sweep, reruns = self.sweep, self.reruns
         return {
-            "runs": sweep.seeds,
+            "runs": sweep.runs,
             "seconds": round(self.seconds, 3),
             "statuses": dict(sorted(sweep.statuses.items())),
             "faults": dict(sorted(sweep.fired.items())),
@@ -266,7 +266,8 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         if baseline.findings:  # the flow fails even without faults
             return _report_run(flow, tier, baseline, baseline.findings[:1], reporter)
     if options.real and options.seeds is SEEDS:
-        options = evolve(options, seeds=SEEDS[: first.simulator.seeds_for_tasks + EXTRA_SEEDS])
+        seed_count = max(first.simulator.seeds_for_tasks + EXTRA_SEEDS, len(first.simulator.targeted_trials))
+        options = evolve(options, seeds=SEEDS[:seed_count])
     return _sweep(flow, tiers, options, reporter)
 
 
@@ -297,7 +298,7 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
         for number, failure in enumerate(tier.sweep.findings.values()):
             if failure.finding.key not in reported:
                 result, finding = tier.simulator.reproduce(failure.first, failure.finding, is_short=number < MAX_SHRUNK)
-                reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.seeds)
+                reporter.counterexample(tier, tier.explain(finding, result), result, failure.runs, tier.sweep.runs)
                 reported.add(finding.key)
     coverage = first.simulator.coverage_report(*(tier.sweep for tier in tiers))
     coverage = explain_coverage(first.compiled.declared, coverage)
@@ -323,7 +324,7 @@ def _run_tiers(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: 
         _collect(first, explore(first.simulator, first.sweep.explored, options.jobs), 0, until, reporter)
         return
     others = (seed for seed in options.seeds if seed not in saved)
-    _collect(first, run_seeds(first.simulator, chain(saved, others), options.jobs), len(options.seeds), until, reporter)
+    _collect(first, run_sweep(first.simulator, chain(saved, others), options.jobs), len(options.seeds), until, reporter)
     for tier in tiers[1:]:
         seeds = list(dict.fromkeys([*saved, *first.sweep.busiest]))
         jobs = min(options.jobs, math.ceil(len(seeds) / BLOCK))  # a worker process takes a second to start

@@ -64,9 +64,12 @@ class Symptom(NamedTuple):
     It failed the run with a `transient` error, a `timeout` or a failed `request` of its real code, or only because
     of a `second_run`. Its retry changed the run's `outputs`. Or it took effect in a run in which `approval` was
     `approved` or had `expired`. For `unawaited`, `step` is the flow of a started run whose failure no run received.
+    For `assumption`, it describes a check that a cancelled run has violated.
     """
 
-    kind: Literal["transient", "timeout", "request", "second_run", "outputs", "approved", "expired", "unawaited"]
+    kind: Literal[
+        "transient", "timeout", "request", "second_run", "outputs", "approved", "expired", "unawaited", "assumption"
+    ]
     step: str
     approval: str = ""
 

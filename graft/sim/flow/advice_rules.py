@@ -285,6 +285,11 @@ _OBSERVED: Final = {
         "after a fault, a run of `{}` fails, and no run awaits it",
         "await its result, or alert an operator with an `[on.failure]` hook in that flow",
     ),
+    "assumption": (
+        "after a cancellation: {}",
+        "clean up with `finally` or an `undo`, or exempt the status 'cancelled'; to make this a finding, name the "
+        "fault, as in `--faults cancel`",
+    ),
     "second_run": (
         "`{}` fails because of another run",
         "accept work that is already done, and give overlapping runs their own files or a `concurrency` key",
@@ -301,7 +306,7 @@ def _observed(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand, k
     message, fix = _OBSERVED[kind]
     for symptom, runs in _symptoms(sweep, kind):
         command = rerun(_shrink(simulator, sweep.first_with[symptom], symptom))
-        step = "" if kind == "unawaited" else symptom.step
+        step = "" if kind in ("unawaited", "assumption") else symptom.step
         yield Advice(kind, step, message.format(symptom.step), fix, runs, command=command)
 
 
@@ -315,6 +320,6 @@ def _missing_retries(scenario: Scenario, sweep: FlowSweep) -> Iterator[Advice]:
         if node.kind in TASK_KINDS and node.retry is None and node.effect != "once":
             is_safe = name in scenario.simulation.declared or not may_write(node)
             cause = "failed request" if kind == "request" else "error"
-            message = f"`{name}` has no retry, and a single {cause} in it failed {runs} of {sweep.seeds} runs"
+            message = f"`{name}` has no retry, and a single {cause} in it failed {runs} of {sweep.runs} runs"
             fix = f"add retry = {{ attempts = 3 }}{'' if is_safe else ', provided that the step is idempotent'}"
             yield Advice("missing_retry", name, message, fix, runs)

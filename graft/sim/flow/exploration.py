@@ -15,7 +15,7 @@ from typing import Final
 from attrs import frozen
 
 from graft.errors import UsageError
-from graft.plan.sim_settings import LOST_REPLY, NO_ANSWER, TASK_FAULTS, Mock, fault_kinds
+from graft.plan.sim_settings import CANCEL, LOST_REPLY, NO_ANSWER, TARGETED_FAULTS, TASK_FAULTS, Mock, fault_kinds
 from graft.sim.faults import Fault
 from graft.sim.flow.faults import DURATIONS, MS, OPERATIONS, STEP_FAULTS, RunProfile
 from graft.sim.flow.steps import known_name, step_name
@@ -24,12 +24,13 @@ from graft.sim.flow.task_faults import PERMANENT, named_faults
 from graft.sim.flow.variants import Variant
 from graft.sim.flow.world import FlowResult, FlowTrial
 
-KINDS: Final = ("crash", "step_error", LOST_REPLY, NO_ANSWER, *TASK_FAULTS)
+KINDS: Final = ("crash", "step_error", LOST_REPLY, NO_ANSWER, *TARGETED_FAULTS, *TASK_FAULTS)
 """The fault kinds that can be enumerated. The others have arbitrary durations or shapes."""
 
 MAX_STEPS: Final = 10  # pairs are skipped above this, where there are already thousands
 CRASHES: Final = "crash_points"
 FAILURES: Final = "step_failures"
+CANCELLATIONS: Final = "cancellations"
 PAIRS: Final = "pairs"
 
 
@@ -52,14 +53,16 @@ def _paths(simulator: FlowSimulator) -> Iterator[_Path]:
     variants = [(run.variant, run.profile) for run in simulator.variants.runs.values()]
     for variant, profile in [(None, simulator.profile), *variants]:
         points, steps = fault_points(simulator, profile), {*map(step_name, (*profile.steps, *profile.prompted))}
+        # Targeted faults are paired only if the user has named them, and then they are among the points.
+        unpaired = [fault for fault, _ in profile.targets if fault.kind in simulator.kinds and fault not in points]
         if variant is not None and steps <= explored:
-            last_items = {(step_name(fault.step), fault.kind): fault for fault in points if fault.step}
+            last_items = {(step_name(fault.step), fault.kind): fault for fault in points + unpaired if fault.step}
             yield _Path(variant, list(last_items.values()), {})
             continue
         explored |= steps
         ranks = {fault.name: rank for rank, fault in enumerate(points)} if len(profile.steps) <= MAX_STEPS else {}
         inside = [point.fault for point in profile.task_points if point.fault.kind in simulator.kinds]
-        yield _Path(variant, points + inside + _operation_crashes(simulator, profile), ranks)
+        yield _Path(variant, points + unpaired + inside + _operation_crashes(simulator, profile), ranks)
 
 
 def explore(simulator: FlowSimulator, coverage: dict[str, Coverage], jobs: int) -> Generator[FlowResult]:
@@ -127,7 +130,8 @@ def fault_points(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
         for path in paths:
             mocked = [kind for kind, _ in simulation.mocks.get(known_name(path, simulation.results), Mock()).fails]
             points += [_failure(path, kind) for kind in dict.fromkeys([*filter(possible.__contains__, kinds), *mocked])]
-    return points
+    named = [fault for fault, _ in profile.targets if fault.kind in simulation.named_faults]
+    return list(dict.fromkeys(points + named))
 
 
 def _operation_crashes(simulator: FlowSimulator, profile: RunProfile) -> list[Fault]:
@@ -143,6 +147,8 @@ def _operation_crashes(simulator: FlowSimulator, profile: RunProfile) -> list[Fa
 
 
 def _group(fault: Fault) -> str:
+    if fault.kind == CANCEL:
+        return CANCELLATIONS
     return FAILURES if fault.step else CRASHES
 
 

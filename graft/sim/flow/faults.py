@@ -12,7 +12,15 @@ from typing import Any, Final, Protocol
 
 from attrs import frozen
 
-from graft.plan.sim_settings import FREEZE, FULL_TIER_FAULTS, LOST_REPLY, NO_ANSWER, RUN_FAULTS, TASK_FAULTS
+from graft.plan.sim_settings import (
+    FREEZE,
+    FULL_TIER_FAULTS,
+    LOST_REPLY,
+    NO_ANSWER,
+    RUN_FAULTS,
+    TARGETED_FAULTS,
+    TASK_FAULTS,
+)
 from graft.sim.faults import Fault, Undo
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.jobs import MockExecutors
@@ -69,6 +77,7 @@ class RunProfile:
         operation_counts: The number of writes, sends and applies, by member and operation.
         jobs: The paths of the steps that ran on an external executor.
         task_points: The ways to disturb its real tasks, if it had no such fault itself.
+        targets: The ways to cancel it, and to let one of its steps fail after its effect.
     """
 
     point_count: int
@@ -77,6 +86,7 @@ class RunProfile:
     operation_counts: Mapping[tuple[str, str], int]
     jobs: tuple[str, ...] = ()
     task_points: tuple[TaskPoint, ...] = ()
+    targets: tuple[TaskPoint, ...] = ()
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:
@@ -106,7 +116,7 @@ def _draw_some(
 
 
 def _is_possible(kind: str, course: RunProfile) -> bool:
-    if kind in TASK_FAULTS or kind in RUN_FAULTS:  # these are taken in turn
+    if kind in TASK_FAULTS or kind in RUN_FAULTS or kind in TARGETED_FAULTS:  # these are taken in turn
         return False
     if kind in JOB_FAULTS:
         return bool(course.jobs)

@@ -29,7 +29,7 @@ from graft.plan.added_nodes import NextNode, encode_next
 from graft.plan.calls import describe_signal, is_function, needs_coroutine
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
 from graft.plan.records import INPUTS
-from graft.plan.sim_settings import LOST_REPLY, OCCURRENCE, Mock, Simulation
+from graft.plan.sim_settings import LATE_ERROR, LOST_REPLY, OCCURRENCE, Mock, Simulation
 from graft.plan.state import validate_update
 from graft.plan.tags import for_validation
 from graft.plan.types import Type, problems
@@ -197,6 +197,20 @@ def is_call(node: Node) -> bool:
     return getattr(node.action, "role", "") in ("call", "inline")
 
 
+def is_effect_tracked(node: Node) -> bool:
+    """Return whether the engine acts on its belief that a step has, or has not, had its effect."""
+    return node.undo is not None or node.effect == "once"
+
+
+def error_after_effect(failure: str, node: Node) -> str:
+    """Return the error with which an injected failure ends an attempt that has had its effect, or "" for any other."""
+    if failure == PREEMPTION:
+        return PREEMPTED
+    if failure == LATE_ERROR and node.kind == "python":  # a function that is merely lost would run again
+        return "timeout" if is_effect_tracked(node) and node.timeout_ms is not None else ERRORS[node.kind]
+    return LOST[node.kind] if failure in (LOST_REPLY, LATE_ERROR) else ""
+
+
 @frozen(eq=False)
 class StepShape:
     """What the compiler has inferred about a step. `is_declared` is membership in `Simulation.declared`."""
@@ -288,6 +302,8 @@ class MockAttempt:
         outcome: What a function has returned or raised in place of the mock.
         is_activation: It only runs the function of an async flow.
         heartbeat_value: Returns the value of the last heartbeat that such a function has sent.
+        start_delay_us: The additional time that passes before it starts its work.
+        end_delay_us: The additional time that passes between its effect and its result.
     """
 
     process: AttemptHost
@@ -304,6 +320,8 @@ class MockAttempt:
     outcome: Outcome | None = None
     is_activation: bool = False
     heartbeat_value: Callable[[], bytes | None] = lambda: None
+    start_delay_us: int = 0
+    end_delay_us: int = 0
 
     @property
     def id(self) -> str:
@@ -312,7 +330,7 @@ class MockAttempt:
 
 class StepObserver(Protocol):
     def attempt_started(self, attempt: MockAttempt) -> str:
-        """Record the start of an attempt, and return the failure to inject: `lost_reply`, an error type or ""."""
+        """Record the start of an attempt, and return the failure to inject: a fault, an error type or ""."""
 
     def took_effect(self, attempt: MockAttempt) -> None: ...
     def attempt_finished(self, attempt: MockAttempt, status: str, error: ErrorRecord | None) -> None: ...
@@ -381,13 +399,19 @@ class MockWorker:
             return
         if failure.startswith("http.4") and any(effect.key == assignment.idempotency_key for effect in effects.all):
             failure = ""  # the service replays its first response for a known key
-        has_effect = failure in ("", LOST_REPLY, PREEMPTION)
-        attempt.error = LOST[node.kind] if failure == LOST_REPLY else PREEMPTED if failure == PREEMPTION else failure
+        late_error = error_after_effect(failure, node)
+        has_effect = bool(late_error) or not failure
+        attempt.error = late_error or failure
         mock = self._simulation.mocks.get(name, Mock())
         if (outcome := self.call(attempt)) is not None:
             attempt.outcome, has_effect = outcome, outcome.status == "succeeded"
         if not (has_effect and self.is_real(name, node) and self._call_real(attempt)):
             self._simulate(attempt, mock, has_effect=has_effect)
+
+    def start_delay_us(self, member: str, assignment: Assignment) -> int:
+        """Return the time that must pass before the real code of an attempt starts."""
+        attempt = self.running.get((member, assignment.key, assignment.token))
+        return 0 if attempt is None else attempt.start_delay_us
 
     def is_real(self, name: str, node: Node) -> bool:
         return self._simulation.is_real(name, node.kind) and name not in self.unrunnable
@@ -427,7 +451,9 @@ class MockWorker:
         if outcome.status == "succeeded":
             self._take_effect(attempt)
             outcome = self._failure(attempt) if attempt.error else outcome
-        if not attempt.is_finished:
+        if attempt.end_delay_us:
+            self.cluster.after(attempt.end_delay_us, self.finish, attempt, outcome)
+        elif not attempt.is_finished:
             self._settle(attempt, outcome)
 
     def _simulate(self, attempt: MockAttempt, mock: Mock, *, has_effect: bool) -> None:
@@ -439,8 +465,9 @@ class MockWorker:
         if limit is not None and (limit < duration_us or attempt.error == "timeout"):
             attempt.error, duration_us = "timeout", limit
         if has_effect and (effect_us < duration_us or attempt.outcome is not None):
-            self.cluster.after(effect_us if attempt.outcome is None else 0, self._take_effect, attempt)
-        self.cluster.after(duration_us, self.finish, attempt)
+            effect_us = effect_us if attempt.outcome is None else 0
+            self.cluster.after(attempt.start_delay_us + effect_us, self._take_effect, attempt)
+        self.cluster.after(attempt.start_delay_us + duration_us + attempt.end_delay_us, self.finish, attempt)
 
     def _try_cache(self, attempt: MockAttempt) -> bool:
         """Look the attempt up in the cache, and schedule its completion on a hit."""

@@ -17,6 +17,7 @@ from graft.errors import UsageError
 from graft.formatting import counted
 from graft.plan import Plan, hooks
 from graft.plan.sim_settings import (
+    CANCEL,
     DUPLICATE_RUN,
     FAULT_CLASSES,
     FAULTS,
@@ -46,6 +47,7 @@ from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.regions import with_regions
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, task_name
+from graft.sim.flow.targeted.selection import draw_targeted, sample_points
 from graft.sim.flow.task_faults import END, TASK_FAULT_NOUNS, TaskPoint, named_faults, sampling_ranks, step_error
 from graft.sim.flow.vacuity import invariant_gaps
 from graft.sim.flow.variant_search import SLOW_ERRORS, Variants
@@ -104,7 +106,8 @@ class FlowSimulator:
             if tier is not HeapTier and REGION_FAULTS.keys() & fault_kinds(name):
                 raise UsageError(f"the full tier does not support the fault `{name}`", hint="use `--tier core`")
         chosen = tuple(kind for name in simulation.faults for kind in fault_kinds(name) if kind in kinds)
-        chosen = chosen or tuple(kind for kind in kinds if kind not in REGION_FAULTS and kind not in RUN_FAULTS)
+        optional = {*REGION_FAULTS, *RUN_FAULTS} if simulation.runs_all else {*REGION_FAULTS, *RUN_FAULTS, CANCEL}
+        chosen = chosen or tuple(kind for kind in kinds if kind not in optional)
         setup = with_regions(ClusterSetup(tuple(MEMBERS[: simulation.members]), tier=tier), chosen)
         slots = max(dict(setup.slots)["*"], -(-simulation.min_slots // simulation.members))
         setup = evolve(setup, slots=(("*", slots),))
@@ -184,6 +187,24 @@ class FlowSimulator:
                 result = run_trial(self.scenario, _with_faults(self.baseline.trial, [step_error(path)]))
                 yield result.trial, result.course
 
+    @cached_property
+    def targeted_trials(self) -> list[FlowTrial]:
+        """The trials that cancel the run or let a step fail late. A sweep runs one after each of the first seeds."""
+        courses = [(self.baseline.trial, self.profile.targets)]
+        for run in self.variants.runs.values():
+            courses.append((evolve(self.baseline.trial, variant=run.variant), run.profile.targets))
+        return [
+            evolve(_with_faults(trial, [fault]), drawn_from=seed, is_additional=True)
+            for seed, (trial, fault) in enumerate(sample_points(courses, self.kinds))
+        ]
+
+    def sweep_trials(self, seeds: Iterable[int]) -> Iterator[FlowTrial]:
+        """Yield the trial of each seed, and the targeted trial with that number."""
+        for seed in seeds:
+            yield self.trial(seed)
+            if 0 <= seed < len(self.targeted_trials):
+                yield self.targeted_trials[seed]
+
     @property
     def seeds_for_tasks(self) -> int:
         """The number of seeds that try all `task_trials`."""
@@ -196,11 +217,13 @@ class FlowSimulator:
     def trial(self, seed: int, only: frozenset[str] | None = None) -> FlowTrial:
         """Return the trial of a seed. Faults inside tasks come alone at first, and then with the seed's own."""
         run = self.variants.for_seed(seed) if only is None else self.variants.named(only)
-        trial = draw_trial(seed, self.profile if run is None else run.profile, self.kinds, only)
+        profile = self.profile if run is None else run.profile
+        trial = draw_trial(seed, profile, self.kinds, only)
         if run is not None:
             trial = evolve(trial, only=None if only is None else only - {run.variant.name}, variant=run.variant)
         if only is not None:
             return _with_faults(trial, named_faults(only))
+        trial = _with_faults(trial, draw_targeted(seed, profile.targets, self.scenario.simulation.named_faults))
         if seed % CYCLE == CYCLE - 1 or not self.task_trials:
             return trial
         passes, index = divmod(seed - seed // CYCLE, len(self.task_trials))
@@ -229,7 +252,9 @@ class FlowSimulator:
             problem = self.hash_seeds.check(result.histories, is_sampled=is_sampled)
             if problem is not None:
                 return evolve(result, findings=(Finding(*problem, line=len(result.story)),))
-        finding = None if result.findings else self.assertion(result)
+        # A test's assertion need not expect a cancellation that the test did not ask for.
+        is_excused = CANCEL in result.fired and CANCEL not in self.scenario.simulation.named_faults
+        finding = None if result.findings or is_excused else self.assertion(result)
         return result if finding is None else evolve(result, findings=(finding,))
 
     def check_results(self) -> None:
@@ -393,20 +418,31 @@ class FlowSweep:
     symptoms: Counter[Symptom] = Factory(Counter)
     first_with: dict[Symptom, FlowTrial] = Factory(dict)
     advice: list[Advice] = Factory(list)  # set by `graft.testing`
+    additional_runs: int = 0  # see `FlowSimulator.targeted_trials`
     _busiest: list[tuple[int, int]] = Factory(list)  # (number of fault kinds, seed)
+
+    @property
+    def runs(self) -> int:
+        return self.seeds + self.additional_runs
 
     @property
     def busiest(self) -> list[int]:
         """The seeds to rerun in the full tier."""
         return [seed for _, seed in self._busiest]
 
-    def add(self, result: FlowResult) -> None:
+    def _count_seed(self, result: FlowResult) -> None:
         busy = len(result.fired), result.trial.seed
         if not self.seeds % REPLAYED:
             self._busiest.append(busy)
         elif busy[0] > self._busiest[-1][0]:
             self._busiest[-1] = busy
         self.seeds += 1
+
+    def add(self, result: FlowResult) -> None:
+        if result.trial.is_additional:
+            self.additional_runs += 1
+        else:
+            self._count_seed(result)
         self.coverage.merge(result.coverage)
         self.events += result.events
         self.statuses[result.status] += 1
@@ -432,6 +468,12 @@ def run_seeds(simulator: FlowSimulator, seeds: Iterable[int], jobs: int) -> Gene
     """Yield results in seed order. Close the generator to stop early."""
     with open_trial_runner(simulator, jobs) as run_trials:
         yield from run_trials(map(simulator.trial, seeds))
+
+
+def run_sweep(simulator: FlowSimulator, seeds: Iterable[int], jobs: int) -> Generator[FlowResult]:
+    """Like `run_seeds`, with the additional runs that try the targeted faults."""
+    with open_trial_runner(simulator, jobs) as run_trials:
+        yield from run_trials(simulator.sweep_trials(seeds))
 
 
 TrialRunner = Callable[[Iterable[FlowTrial]], Iterator[FlowResult]]

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from graft.plan.sim_settings import REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
+from graft.plan.sim_settings import CANCEL, LATE_ERROR, REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
 from graft.sim.faults import Fault
 from graft.sim.rng import stream
 
@@ -20,6 +20,7 @@ TORN: Final = "torn"  # during a write
 AFTER: Final = "after"  # at the line that follows an effect, which matters if native code runs there
 END: Final = f"{CRASH}@end"  # after the last line, before the result is recorded
 CRASHES: Final = (CRASH, TORN, AFTER)
+CANCEL_AT_END: Final = f"{CANCEL}@end"  # after a step's effect, before its result is recorded
 
 REFUSED: Final = "refused"
 UNAVAILABLE: Final = "503"
@@ -61,13 +62,28 @@ def step_error(path: str) -> Fault:
     return Fault("step_error", name=f"{path}:step_error", step=path, times=PERMANENT)
 
 
+def late_error(path: str) -> Fault:
+    return Fault(LATE_ERROR, name=f"{path}:{LATE_ERROR}", step=path, times=PERMANENT)
+
+
+def cancellation(path: str, *, after_effect: bool = False) -> Fault:
+    """Return the fault that cancels a run during a step. Its `times` is the number of effects that the step has had."""
+    name = f"{path}:{CANCEL_AT_END if after_effect else CANCEL}"
+    return Fault(CANCEL, name=name, step=path, times=int(after_effect))
+
+
 def named_faults(names: Iterable[str]) -> Iterator[Fault]:
     """Yield the faults among `names` that do not depend on a seed."""
     for name in sorted(names):
+        path, _, kind = name.rpartition(":")
         if match := _NAME.fullmatch(name):
             yield task_fault(match[1], match[2])
-        elif name.endswith(":step_error"):
-            yield step_error(name.rpartition(":")[0])
+        elif path and kind == "step_error":
+            yield step_error(path)
+        elif path and kind == LATE_ERROR:
+            yield late_error(path)
+        elif path and kind in (CANCEL, CANCEL_AT_END):
+            yield cancellation(path, after_effect=kind == CANCEL_AT_END)
         elif name in RUN_FAULTS:
             yield Fault(name, name=name)
 

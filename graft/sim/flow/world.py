@@ -20,15 +20,17 @@ from graft.engine.records import NONE, UNDO, Run
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import AbsentValue, UsageError
 from graft.expressions import ProgramCache
-from graft.ids import StepKey
+from graft.ids import HOOK_MARK, StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.actions import FailAction, PeerAction
 from graft.plan.calls import FUNCTION_NAME, REQUEST_PREFIX
 from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
+    CANCEL,
     DUPLICATE_RUN,
     FORCED_FAILOVER,
     INTERACTION_VARIABLES,
+    LATE_ERROR,
     LOST_REPLY,
     NO_ANSWER,
     REAL_KINDS,
@@ -68,7 +70,10 @@ from graft.sim.flow.steps import (
     known_name,
     task_name,
 )
-from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint
+from graft.sim.flow.targeted import late_errors
+from graft.sim.flow.targeted.cancellation import Canceller
+from graft.sim.flow.targeted.selection import ASSUMPTIONS
+from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint, late_error
 from graft.sim.flow.variants import Variant, VariedResults
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
@@ -174,6 +179,7 @@ class FlowTrial:
     mocked: tuple[Gap, ...] = ()  # further steps whose real code cannot run, which only this trial reaches
     drawn_from: int | None = None  # the seed that stands for it in a sweep, if that is not `seed`
     mailboxes: frozenset[Mailbox] = frozenset()  # further ones to which runs send messages in this trial
+    is_additional: bool = False  # a sweep runs it after the trial of the seed `drawn_from`
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -322,6 +328,9 @@ class FlowWorld:
             if scenario.racers and trial.seed % 2:
                 self.steps.functions.slow_step = scenario.racers[trial.seed // 2 % len(scenario.racers)]
         self._prepare_cooperation()
+        cancellations = [fault for fault in trial.faults if fault.kind == CANCEL and trial.takes(fault.name)]
+        self.canceller = Canceller(self.cluster, cancellations, self._cancelling)
+        self._late_errors: dict[Fault, None] = {}  # those that the steps so far could have had
         self._active_faults = 0  # triggered but not yet reverted
         self._faults: dict[int, list[Fault]] = {fault.point: [] for fault in trial.faults}
         self._before: dict[tuple[str, str], Fault] = {}  # by member and operation
@@ -454,6 +463,7 @@ class FlowWorld:
         if path in self.operators.unblocked:
             return "", ""  # the operator has fixed the cause
         disabled = {kind for kind, chance in self._mock(path).fails if not chance}
+        disabled |= {CANCEL, LATE_ERROR} if late_errors.is_disabled(self._mock(path)) else {CANCEL}
         for fault in self.trial.faults:
             if fault.step != path or fault.operation or number > max(1, fault.times) or fault.kind in disabled:
                 continue
@@ -473,6 +483,43 @@ class FlowWorld:
             return False
         return node.total_timeout_ms is None and self.scenario.cluster.graph.plan.root.timeout_ms is None
 
+    def _cancelling(self, fault: Fault, run_id: str, moment: str) -> None:
+        run = next(run for run in self.all_runs if run.start.id == run_id)
+        self.fired[CANCEL] += 1
+        self.log(f"a user cancels {self._run_label(run)} while {self._label(fault.step)} {moment}", fault=fault.name)
+
+    def _note_targets(self, attempt: MockAttempt) -> None:
+        assignment = attempt.assignment
+        if is_validator(assignment.node.name):
+            return
+        self.canceller.attempt_started(attempt)
+        is_attached = assignment.undoes_key or assignment.is_check or HOOK_MARK in assignment.run_id
+        if not is_attached and late_errors.can_fail_late(assignment.node, self._mock(attempt.path)):
+            self._late_errors[late_error(attempt.path)] = None
+
+    def _targets(self) -> Iterator[TaskPoint]:
+        """Yield the targeted faults that the run has reached. Other runs are cancelled only if the user asks for it."""
+        simulation = self.scenario.simulation
+        cancellations = [
+            fault
+            for fault, run_id in self.canceller.points.items()
+            if CANCEL in simulation.named_faults or not self.is_other_run(run_id)
+        ]
+        for fault in (*cancellations, *self._late_errors):
+            name = known_name(fault.step, simulation.results)
+            operation = fault.name.removeprefix(fault.step)
+            yield TaskPoint(fault, f"{name}{operation} {self.checker.locations.get(fault.step, '')}")
+
+    def _findings(self) -> Iterator[Finding]:
+        """Yield the findings. After a cancellation that the user did not ask for, some are only symptoms."""
+        is_excused = self.canceller.cancelled and CANCEL not in self.scenario.simulation.named_faults
+        for finding in self.checker.findings.values():
+            if is_excused and finding.rule in ASSUMPTIONS:
+                self.symptoms.add(Symptom("assumption", finding.text))
+                self.log(f"{finding.text} (no finding, unless you name the fault `{CANCEL}`)")
+            else:
+                yield finding
+
     # Steps
 
     def attempt_started(self, attempt: MockAttempt) -> str:
@@ -485,13 +532,16 @@ class FlowWorld:
         self.log(f"{subject}starts {self._label(path)}{again}", attempt.process.id, opens=attempt.id)
         self._injection_point(attempt.process.id)
         self.checker.check_invariants()
+        self._note_targets(attempt)
         is_endless = self._retries_forever(attempt.assignment.node)
         if is_endless and attempt.number > PERMANENT:
             self._stop_at_limit(f"`{path}` has failed {PERMANENT:,} times, and has unlimited attempts")
         failure, fault = self._failure_for(path, attempt.number, is_endless=is_endless)
         if not failure:
             return ""
-        self.fired[failure if failure in STEP_FAULTS else "step_error"] += 1
+        self.fired[failure if failure in (*STEP_FAULTS, LATE_ERROR) else "step_error"] += 1
+        if failure == LATE_ERROR and any(effect.path == path for effect in self.steps.effects.all):
+            failure = "step_error"  # a retry has no further effect
         error = ERRORS[kind] if failure == "step_error" else failure
         prediction = _PREDICTIONS.get(failure, f"fail: {error}")
         self.log(f"`{path}` will {prediction}", attempt.process.id, fault=fault)
@@ -500,6 +550,7 @@ class FlowWorld:
     def took_effect(self, attempt: MockAttempt) -> None:
         self.log(f"`{attempt.path}` takes effect", attempt.process.id)
         self._injection_point(attempt.process.id)
+        self.canceller.took_effect(attempt)
         if self.steps.effects.all and self.steps.effects.all[-1].path == attempt.path:
             self.checker.check_effect(self.steps.effects.all[-1])
 
@@ -581,6 +632,8 @@ class FlowWorld:
                 if reason == RESTARTED and status == "succeeded":
                     self.log(f"`{path}` restarts")
                     self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
+            if status == "waiting" and ordinal != NONE and not reason.startswith(AWAITING):
+                self.canceller.step_waiting(record.no, record.id, path)
             if path in self.prompted:
                 self.symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
@@ -1067,6 +1120,7 @@ class FlowWorld:
         for finding in self.others.missing_findings():
             # It comes first, since it is the likely cause of the others.
             self.checker.findings = {finding.key: evolve(finding, line=len(self.trace))} | self.checker.findings
+        findings = tuple(self._findings())
         report = self.report_of(self.latest)
         unverified = (effect for effect in effects.all if not (effect.undoes or effect.is_declared or effect.is_real))
         done = Counter((effect.name, effect.key) for effect in unverified)
@@ -1076,7 +1130,7 @@ class FlowWorld:
             trial=self.trial,
             status=self.latest.status,
             error=self.latest.error,
-            findings=tuple(self.checker.findings.values()),
+            findings=findings,
             seen=frozenset(self.checker.seen),
             story=tuple(self.trace),
             fired=self.fired,
@@ -1088,6 +1142,7 @@ class FlowWorld:
                 dict(self._operations),
                 tuple(self._jobs),
                 self.task_points,
+                tuple(self._targets()),
             ),
             coverage=self.checker.extend_coverage(coverage),
             helped=tuple(self.operators.unblocked),
@@ -1137,6 +1192,7 @@ def _shown_reason(reason: str) -> str:
 
 _PREDICTIONS: Final = {
     LOST_REPLY: "take effect, but its reply will be lost",
+    LATE_ERROR: "take effect, and then fail",
     PREEMPTION: "take effect, and then be preempted",
 }
 _ATTEMPT_VERBS: Final = {

@@ -485,6 +485,8 @@ class TrioProcess:
         attempt.assignment = replace(assignment := attempt.assignment, base=base / assignment.base.relative_to("/"))
         value: Any = None
         with external.scope:
+            if delay_us := self._shared.environment.world.steps.start_delay_us(self.id, assignment):
+                await trio.sleep(delay_us / MICRO)
             try:
                 is_alive = partial(self._is_running, external)
                 value = await run_step(attempt, action, self._shared.environment, self.id, is_alive, closure)
@@ -494,8 +496,8 @@ class TrioProcess:
                 done(attempt.failed(classify_exception(unwrap_group(error), base, attempt.cause)))
             else:
                 done(Outcome("succeeded"))
-        if external.outcome is None:
-            await trio.sleep_forever()
+        while external.outcome is None:  # its result is delayed, or was lost with the process
+            await external.ended.wait()
         return value if external.outcome.status == "succeeded" else external.outcome
 
     def _is_running(self, attempt: _ExternalAttempt) -> bool:
