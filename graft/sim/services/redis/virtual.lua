@@ -1,13 +1,11 @@
--- Replaces `redis.call` and `redis.pcall` by versions that use virtual time, and that return members in sorted order.
+-- The body of a function of `real`, which is the server's `redis` object, and of the virtual time `now_ms`. It returns a
+-- replacement for that object, whose commands use virtual time and return members in sorted order.
 -- `virtual.py` explains the design, and defines OFFSET_MS, DEADLINES and REFUSALS. It joins the lines of this file, so
 -- a comment must have a line to itself.
 
-local function real() return redis end
-local now_ms
-
 local function decimal(number) return string.format('%.17g', number) end
 
-local function run(args) return real().pcall(unpack(args)) end
+local function run(args) return real.pcall(unpack(args)) end
 
 local function is_error(reply) return type(reply) == 'table' and reply.err ~= nil end
 
@@ -113,10 +111,10 @@ function handlers.XADD(args)
 end
 
 -- The server measures idle times on the real clock.
-for name, position in pairs({XCLAIM = 5, XAUTOCLAIM = 5, XPENDING = 5}) do
+for _, name in ipairs({'XCLAIM', 'XAUTOCLAIM', 'XPENDING'}) do
   handlers[name] = function(args)
     local has_idle_time = name ~= 'XPENDING' or string.upper(args[4] or '') == 'IDLE'
-    if has_idle_time and (tonumber(args[position]) or 0) > 0 then return refuse(name .. ' with a minimum idle time') end
+    if has_idle_time and (tonumber(args[5]) or 0) > 0 then return refuse(name .. ' with a minimum idle time') end
     return run(args)
   end
 end
@@ -169,27 +167,10 @@ local function protected_call(...)
   return handler(args)
 end
 
-local redis = {pcall = protected_call, log = real().log}
-local server = redis
-
-function redis.call(...)
+local function call(...)
   local reply = protected_call(...)
   if is_error(reply) then error(reply) end
   return reply
 end
 
--- The proxy appends the time to the arguments of each script and function.
-local function start(arguments)
-  now_ms = tonumber(table.remove(arguments))
-  setmetatable(redis, {__index = real()})
-end
-
-function redis.register_function(name, callback)
-  local options = callback and {function_name = name, callback = callback} or name
-  local original = options.callback
-  options.callback = function(keys, arguments)
-    start(arguments)
-    return original(keys, arguments)
-  end
-  real().register_function(options)
-end
+return setmetatable({call = call, pcall = protected_call, handlers = handlers}, {__index = real})
