@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import re
 import sys
 import time
 from collections.abc import Generator, Mapping, Sequence
@@ -24,8 +23,8 @@ from graft.api import exit_codes
 from graft.app.files import read_text, replace_file
 from graft.app.flows.flow_environments import is_command_line, restart_command
 from graft.app.flows.loading import ALLOW_OUTSIDE, compile_flow
-from graft.app.flows.python_flows import python_target
 from graft.app.simulation.advice import advise, explain_coverage, explain_errors, explain_finding
+from graft.app.simulation.declarations import check_services, declared_services, declares_real_tasks
 from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import RecordedMocks, apply_mocks
 from graft.errors import UsageError
@@ -39,7 +38,6 @@ from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, run_seeds, run
 from graft.sim.flow.world import FlowResult, FlowTrial
 from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
-from graft.usercode.importer import source_of
 
 if TYPE_CHECKING:
     from graft_dsl import Compiled
@@ -48,7 +46,6 @@ SEEDS = range(500)
 EXTRA_SEEDS: Final = 40  # by default with `real`, beyond those that disturb each effect once
 MAX_SHRUNK = 5  # counterexamples to shrink
 CORE_BUDGET_SHARE: Final = 0.75  # the core tier's share of the time budget
-_REAL: Final = re.compile(rb"""(?m)^[^#\n]*\breal["']?\s*[=:]\s*[Tt]rue""")
 _HAS_REAL_TASKS: Final = b"_GRAFT_SIM_HAS_REAL_TASKS"  # set for a restart, if only compiling revealed them
 _HASH_SEED: Final = b"PYTHONHASHSEED"
 
@@ -205,17 +202,17 @@ class Reporter(Protocol):
 def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     """Simulate a flow and return the exit code. Raises UsageError.
 
-    With real tasks, the `graft` command is confined from here on, so the reporter must write with `run_unconfined`.
+    With real tasks, the `graft` command continues in a confined fork, so the reporter must write with `run_unconfined`.
     """
     if options.real and options.tier == CORE:
         raise UsageError("--real and --tier core are mutually exclusive", hint="only the full tier runs real code")
-    if options.tier == CORE or not (options.real or _HAS_REAL_TASKS in os.environb or _declares_real_tasks(flow)):
+    if options.tier == CORE or not (options.real or _HAS_REAL_TASKS in os.environb or declares_real_tasks(flow)):
         return _simulate(flow, options, reporter)
     if is_command_line() and not os.environb.get(_HASH_SEED, b"").isdigit():
         _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
 
-    with confined_imports(owns_process=is_command_line()):
+    with confined_imports(owns_process=is_command_line(), services=declared_services(flow)):
         if options.real:
             require_confinement()
         return _simulate(flow, options, reporter)
@@ -227,22 +224,12 @@ def _restart_for_real_tasks() -> None:
     restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: hash_seed})
 
 
-def _declares_real_tasks(flow: str) -> bool:
-    """Search the flow's source for `real = true`: compiling it would already import its modules."""
-    if (target := python_target(flow)) is not None:
-        file = source_of(f"{target.module}:flow", target.base)
-    else:
-        file = Path(flow, "flow.toml") if Path(flow).is_dir() else Path(flow)
-    try:
-        return file is not None and file.is_file() and _REAL.search(file.read_bytes()) is not None
-    except OSError:  # the compiler reports it
-        return False
-
-
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
     compiled = compile_flow(flow, allow_outside=options.allow_outside)
     if compiled.simulation.real_steps and options.tier != CORE and scratch_root() is None and is_command_line():
         _restart_for_real_tasks()  # its modules may hold real files
+    if scratch_root() is not None:
+        check_services(flow, compiled.simulation.environment.services)
     with explain_errors(compiled.declared):
         return _simulate_compiled(flow, compiled, options, reporter)
 

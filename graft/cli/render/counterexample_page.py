@@ -157,6 +157,8 @@ def write_page(
     header = add(main, "header")
     add(header, "p", {"class": "muted mono"}, f"graft sim {flow}")
     add(header, "h1", {"data-tone": _TONES[assessment.color]}, assessment.verdict.capitalize())
+    if assessment.exposure:
+        add(_add_card(main, "Real data was exposed"), "p", text=f"In this simulation, {assessment.exposure}.")
     for run, traffic in runs:
         _add_run(main, members, run, traffic)
     if assessment.advice:

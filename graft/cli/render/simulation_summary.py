@@ -11,6 +11,7 @@ from graft.cli.render.styles import paint_line, status_counts
 from graft.cli.render.terminal import Paint, wrap_text
 from graft.formatting import counted, join_names
 from graft.plan.sim_settings import FAULTS
+from graft.platform.landlock import FILES
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.sweep import Coverage, FlowSweep
@@ -51,11 +52,16 @@ class Assessment:
         return [*(Gap("requested", "", text) for text in self.missing), *self.coverage.gaps]
 
     @property
+    def exposure(self) -> str:
+        """The real data that the tasks could reach, or "". Having accepted that, a user does not fail `--strict`."""
+        return "" if self.protection is None else self.protection.exposure
+
+    @property
     def color(self) -> str:
         has_caveats = bool(self.gaps or self.warnings)
         if self.finding_count or self.missing or (self.is_strict and has_caveats):
             return "red"
-        return "yellow" if has_caveats else "green"
+        return "yellow" if has_caveats or self.exposure else "green"
 
     @property
     def verdict(self) -> str:
@@ -75,10 +81,14 @@ class Assessment:
         if self.untested:
             return "failed, because --real could not run the tasks"
         counts = {"warning": len(self.warnings), "coverage gap": len(self.gaps)}
-        if not (caveats := [counted(count, noun) for noun, count in counts.items() if count]):
+        caveats = [counted(count, noun) for noun, count in counts.items() if count]
+        if caveats and self.is_strict:
+            caveats[-1] += " (not allowed with --strict)"
+        if self.exposure:
+            caveats.append("real data was exposed")
+        if not caveats:
             return "no violations: all invariants held in every run"
-        strict = " (not allowed with --strict)" if self.is_strict else ""
-        return f"no violations, but {' and '.join(caveats)}{strict}"
+        return f"no violations, but {' and '.join(caveats)}"
 
 
 def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = None) -> Iterator[str]:
@@ -91,8 +101,10 @@ def summary_lines(assessment: Assessment, paint: Paint, columns: int | None = No
     yield from _coverage_lines(assessment.coverage, "this run" if summary is None else "coverage")
     if assessment.protection is not None:
         denied = ", ".join(assessment.protection.denied)
-        native = f"Landlock blocked outside access ({denied})" if denied else "native code was not confined"
+        native = f"the kernel blocked outside access ({denied})" if denied else "native code was not confined"
         yield f"protection: real tasks used a copy of the working directory; {native}"
+    if assessment.exposure:
+        yield f"{paint('exposed:', 'yellow', 'bold')} {assessment.exposure}"
     for gap in assessment.gaps:
         is_failure = assessment.is_strict or gap.text in assessment.missing
         yield f"{paint('not tested:', 'red' if is_failure else 'yellow')} {gap.text}"
@@ -113,11 +125,10 @@ def protection_notes(protection: Protection | None) -> Iterator[str]:
     """Yield the limits of the protection that a user should know before the sweep starts."""
     if protection is None:
         return
-    if "TCP" not in protection.denied:
-        targets = "the network" if protection.denied else "the network, and files by their absolute paths"
-        yield f"native code (such as a database driver) can still reach {targets}"
+    if protection.exposure:
+        yield protection.exposure
     if protection.not_copied:
-        access = "can only read" if protection.denied else "cannot open"
+        access = "can only read" if FILES in protection.denied else "cannot open"
         yield f"too much to copy, so native code {access}: {join_names(protection.not_copied)}"
 
 

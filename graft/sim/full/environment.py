@@ -34,7 +34,7 @@ from graft.sim.full.fakes import FakeObserver
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
-from graft.sim.full.protection import SWITCH, denied_by_kernel
+from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel
 from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
 from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp, stamp_of
@@ -49,8 +49,7 @@ from graft.worker.assignment import Assignment
 
 DENIED_HINT: Final = (
     "the kernel lets a real task write only to `tempfile` and to the copy of the working directory (by relative paths, "
-    f"up to {MAX_COPY_BYTES >> 20} MiB and {MAX_ENTRIES:,} entries), and denies it the network\n"
-    f"if native code must reach a test server, set {SWITCH}=0"
+    f"up to {MAX_COPY_BYTES >> 20} MiB and {MAX_ENTRIES:,} entries), and denies it the network\n{SERVICES_HINT}"
 )
 OPEN_HINT: Final = "open it inside the task, which then gets a copy; if no task writes to it, list it in [sim] ignore"
 SAMPLE_MS: Final = 3_661_111  # between the clocks of two samples, which then differ in every field of the time
@@ -118,6 +117,7 @@ class RunEnvironment:
         self.calls: list[TaskCall] = []
         self.latest: dict[CallKey, TaskCall] = {}
         self.paused: list[TaskThread] = []
+        self._refusals: dict[CallKey, Refusals] = {}
         self._turns = {key: trio.Event() for key in self._script.calls}
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
@@ -176,6 +176,8 @@ class RunEnvironment:
         call.on_effect = partial(self._before_effect, call, self._rng("pauses", path).choice)
         self.calls.append(call)
         self.latest[call.key] = call
+        with unconfined():
+            self._refusals[call.key] = Refusals()
         return call
 
     @contextmanager
@@ -204,6 +206,10 @@ class RunEnvironment:
         finally:
             self.observer.stamp(self.clock.now())
             self._turns.get(call.key, trio.Event()).set()
+            if call.has_returned and (refusal := self._refusals[call.key].describe()):
+                self.world.covered.gaps.add(
+                    Gap("real", call.name, f"`{call.name}` carried on after {refusal}", SERVICES_HINT)
+                )
 
     def _examine_imports(self, view: ScratchView, imported: ScratchView | None, path: str) -> None:
         with unconfined():
@@ -241,7 +247,10 @@ class RunEnvironment:
         """Record an error. Abort if the kernel caused it, which is no failure of the task."""
         assert self.sandbox.view is not None
         call.error = self.sandbox.view.hide_location(" ".join(text.split()))
-        # Not all libraries keep `errno`.
+        if refusal := self._refusals[call.key].describe():
+            problem = NotSimulated(call.assignment.path, refusal, SERVICES_HINT)
+            self.sandbox.violation = self.sandbox.violation or problem
+        # Landlock does not report what it denies, and not all libraries keep `errno`.
         reason = f"{'' if isinstance(error, OSError) else ': '}{os.strerror(errno.EACCES)}"
         if denied_by_kernel() and reason in text and not call.disturbance:
             self.sandbox.violation = self.sandbox.violation or NotSimulated(
@@ -280,11 +289,15 @@ class RunEnvironment:
     @contextmanager
     def _user_code(self, name: str) -> Iterator[None]:
         """Confine the block. An error aborts the simulation, rather than counting as a failure of the task."""
+        with unconfined():
+            refusals = Refusals()
         try:
             with self.sandbox.confine(name, None, Sources(self.clock, stream(0, name))):  # the same input in every run
                 yield
         except Exception as error:
             problem = UsageError(f"`{name}` failed: {type(error).__name__}: {error}")
+            if refusal := refusals.describe():
+                problem = UsageError(f"`{name}` failed: {refusal}", hint=SERVICES_HINT)
             self.sandbox.violation = self.sandbox.violation or problem
             raise OperationBlocked(problem.message) from error
 

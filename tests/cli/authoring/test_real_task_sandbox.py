@@ -8,7 +8,6 @@ import socket
 import sqlite3
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from textwrap import indent
@@ -16,7 +15,7 @@ from textwrap import indent
 import pytest
 
 from graft.errors import UsageError
-from graft.platform.landlock import restrict_thread
+from graft.platform.landlock import abi_version
 from graft.sim.full.protection import REQUIRED
 from graft.testing import simulate
 from tests.sim.real_flows import NATIVE
@@ -32,9 +31,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 """
 
-with ThreadPoolExecutor(1) as _thread:
-    KERNEL = _thread.submit(restrict_thread, []).result()
-needs_landlock = pytest.mark.skipif(not KERNEL, reason="the kernel has no Landlock")
+needs_landlock = pytest.mark.skipif(abi_version() < 2, reason="the kernel has no Landlock")
 
 
 def snapshot(root):
@@ -148,7 +145,7 @@ def test_the_kernel_confines_worker_processes_but_not_the_reports(project, tmp_p
             "Path('exported.txt').write_text('x')\n"
             "assert native_append('sales.db', '') and native_append(Path(tempfile.gettempdir(), 'x'))\n"
             "assert not any(map(native_append, [HERE / 'sales.db', HERE / 'new', '../shared.txt']))\n"
-            f"assert native_connect({server.getsockname()[1]}) != {'TCP' in KERNEL}",
+            f"assert not native_connect({server.getsockname()[1]})",
             f"{NATIVE}assert not native_append(HERE / 'sales.db')",
         )
         reports = tmp_path_factory.mktemp("reports")
@@ -157,10 +154,11 @@ def test_the_kernel_confines_worker_processes_but_not_the_reports(project, tmp_p
             "sim", "flow.toml", "--seeds", "2", "--jobs", "2", "--json", *map(str, options), cwd=project
         )
     assert code == 0, output + errors
-    protection = {"files": "copy", "kernel": "landlock", "denied": KERNEL, "not_copied": []}
+    denied = [*REQUIRED, "UDP"]
+    protection = {"files": "copy", "kernel": "landlock", "denied": denied, "not_copied": [], "exposure": ""}
     assert json.loads(output.splitlines()[-1])["protection"] == protection
     assert sorted(os.listdir(reports)) == ["a.html", "a.xml", "seeds"]
-    assert "Landlock blocked outside access (file writes" in (reports / "a.xml").read_text()
+    assert "the kernel blocked outside access (file writes" in (reports / "a.xml").read_text()
 
 
 @needs_landlock
@@ -183,6 +181,7 @@ def test_without_the_kernel_the_report_says_so(graft, monkeypatch):
     assert "protection: real tasks used a copy of the working directory; native code was not confined" in result.out
     assert "native code cannot open: sales.db" in result.err
     record = json.loads(graft("sim", "flow.toml", "--seed", "0", "--only", "none", "--json").out)
+    assert "real files" in record["protection"].pop("exposure")
     assert record["protection"] == {"files": "copy", "kernel": None, "denied": [], "not_copied": ["sales.db"]}
 
 
@@ -245,8 +244,8 @@ def main():
 
 
 @pytest.mark.slow
-def test_real_finds_a_bug_that_the_default_only_mentions(project, monkeypatch):
-    monkeypatch.setenv("GRAFT_SIM_CONFINE", "partial")
+@needs_landlock
+def test_real_finds_a_bug_that_the_default_only_mentions(project):
     Path("pooled.py").write_text(POOLED)
     code, output, errors = graft_process("sim", "pooled.py", "--seeds", "9", "--tier", "core", "--strict", cwd=project)
     assert (code, "tip:" in output) == (0, False), output + errors
@@ -261,7 +260,7 @@ def test_real_finds_a_bug_that_the_default_only_mentions(project, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not set(REQUIRED) <= set(KERNEL), reason="the kernel's confinement is incomplete")
+@needs_landlock
 def test_a_command_cannot_leave_the_sandbox(project, tmp_path_factory):
     directory = tmp_path_factory.mktemp("flow")
     with (
@@ -282,4 +281,6 @@ def test_a_command_cannot_leave_the_sandbox(project, tmp_path_factory):
         assert not select.select([server, local], [], [], 0)[0]
     assert code == 0, errors
     gaps = {gap["subject"]: gap["text"] for gap in json.loads(output)["coverage"]["gaps"]}
-    assert all(re.search("was mocked: .*(Permission denied|not permitted)", gaps[name]) for name in commands), gaps
+    assert all(
+        re.search("was mocked: .*(Permission denied|not permitted|sandbox blocked)", gaps[name]) for name in commands
+    ), gaps

@@ -75,7 +75,7 @@ def open_machine(abi, **features):
         pytest.skip(f"the kernel lacks Landlock {max(abi, 2)}")
     if _interpreter() is None:
         pytest.skip("needs a Python that the user `nobody` can read")
-    with tempfile.TemporaryDirectory() as directory:  # only its owner can enter `tmp_path`
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:  # only its owner can enter pytest's directories
         os.chmod(directory, 0o755)
         machine = Machine(Path(directory).resolve() / "home", abi, **features)
         machine.home.mkdir()

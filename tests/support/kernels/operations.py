@@ -1,6 +1,6 @@
 """Usage: `python operations.py PORT PID`. Tries operations under confinement, and prints the outcome of each as JSON.
 
-The test provides the targets: TCP and UDP servers on PORT, the sockets and the file `real.txt` in the working directory,
+The test provides the targets: TCP and UDP servers on PORT, the sockets and `real.txt` in the working directory,
 and the process PID.
 """
 

@@ -140,7 +140,7 @@ def command(
 
     With --real, all Python tasks and commands execute; otherwise only tasks with `real = true`. They run in a copy of
     the working directory, with outside writes and the network blocked. A run that succeeds after a fault must leave
-    the same files, rows and requests as one without faults. --real requires the kernel's confinement (Landlock).
+    the same files, rows and requests as one without faults. --real requires Linux 5.19 or later.
 
     With --workload, no faults are injected. Recorded runs are replayed with their original arrival times and step
     durations on the given --members and --slots, to estimate queue times, slot utilization and cost.
