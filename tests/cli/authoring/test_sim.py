@@ -135,7 +135,11 @@ def test_results_do_not_depend_on_job_count(graft: Graft) -> None:
 def test_budget_limits_exploration(graft: Graft) -> None:
     result = graft("sim", str(EXAMPLES / "hello"), "--explore", "--budget", "1ms")
     assert result.code == 0
-    assert re.search(r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived; 0 of \d+ tasks? ran for real$", result.out, re.MULTILINE)
+    assert re.search(
+        r"^1 of \d+ crash points, 0 of \d+ step failures?: these survived; 0 of \d+ tasks? ran for real$",
+        result.out,
+        re.MULTILINE,
+    )
 
 
 def test_unknown_fault_number_is_rejected(graft: Graft) -> None:

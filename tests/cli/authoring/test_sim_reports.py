@@ -89,7 +89,9 @@ def test_pass_lists_its_gaps(graft, mode):
 
 def test_strict_fails_gaps(graft):
     terminal, *_ = reports(graft, UNREACHED, *SWEEP, "--strict", code=1)
-    assert terminal.endswith("no violations, but 1 coverage gap (not allowed with --strict); 0 of 3 tasks ran for real\n")
+    assert terminal.endswith(
+        "no violations, but 1 coverage gap (not allowed with --strict); 0 of 3 tasks ran for real\n"
+    )
     assert (suite().get("failures"), suite().get("skipped")) == ("1", "0")
 
 
