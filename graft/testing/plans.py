@@ -11,6 +11,7 @@ from attrs import field, frozen
 from graft.sim.flow.exploration import fault_points, named_trial
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.world import FlowResult
+from graft.testing.exposures import report_exposure
 from graft.testing.simulation import TestedFlow
 
 if TYPE_CHECKING:
@@ -69,6 +70,8 @@ def fault_plans(
     from hypothesis import strategies
 
     tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
+    if notice := tested.exposure():
+        report_exposure(notice)
 
     def plans(profile: RunProfile, *variant: str) -> SearchStrategy[FaultPlan]:
         names = [fault.name for fault in fault_points(tested.simulator, profile)]

@@ -1,16 +1,21 @@
 """A pytest plugin that collects each case in `*.flowtest.toml` as a test. Disable it with `-p no:graft`.
 
+It also lists the simulations that were not completely confined, in the terminal summary.
+
 pytest loads it wherever Graft is installed, so it imports the rest of Graft only when it finds such a file.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
+
+from graft.testing.exposures import collect_exposures
 
 if TYPE_CHECKING:
     from graft.sim.flow.cases import CaseResult
@@ -23,6 +28,36 @@ if hasattr(pytest, "version_tuple"):  # new in pytest 7
 
     def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> pytest.Collector | None:
         return FlowTestFile.from_parent(parent, path=file_path) if file_path.name.endswith(SUFFIX) else None
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    config.pluginmanager.register(ExposureSummary(stack.enter_context(collect_exposures())))
+
+
+class ExposureSummary:
+    """The summary of incompletely confined simulations. Notices travel on reports, which pytest-xdist forwards."""
+
+    def __init__(self, pending: list[str]) -> None:
+        self._pending = pending
+        self._received: list[str] = []
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        outcome = yield
+        if self._pending:
+            outcome.get_result().graft_exposures = self._pending.copy()
+            self._pending.clear()
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._received += getattr(report, "graft_exposures", ())
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if notices := dict.fromkeys([*self._received, *self._pending]):
+            terminalreporter.section("graft: unconfined simulations", yellow=True)
+            for notice in notices:
+                terminalreporter.line(notice)
 
 
 class FlowTestFile(pytest.File):

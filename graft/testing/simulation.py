@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial, wraps
 from inspect import Signature, iscoroutinefunction, signature
@@ -25,9 +26,11 @@ from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
 from graft.sim.flow.world import FlowResult
-from graft.sim.full.protection import require_confinement
+from graft.sim.full.protection import SWITCH, exposure, require_confinement
 from graft.sim.full.scratch import shared_view
-from graft.sim.tiers import CORE, choose_tier, make_tier
+from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
+from graft.testing.confined_calls import call_confined
+from graft.testing.exposures import report_exposure
 
 if TYPE_CHECKING:
     from graft.app.simulation.advice import FlowDecl
@@ -76,12 +79,16 @@ class TestedFlow:
             simulator.check_results()
         return cls(str(flow), members, tuple(faults), tier, simulator, compiled.declared, mocks)
 
+    def exposure(self) -> str:
+        """Return a notice about the real data that the flow's tasks can reach in this process, or ""."""
+        has_real_tasks = self.tier == FULL and self.simulator.scenario.simulation.has_real_steps
+        return f"{self.flow}: {exposure()}" if has_real_tasks and exposure() else ""
+
     def failure(self, result: FlowResult, finding: Finding, *, explore: bool) -> AssertionError:
         """Build an error that contains the trace and the replay command."""
         finding = explain_finding(self.declared, self.simulator.scenario, finding, result)
-        return AssertionError(
-            f"{format_counterexample(finding, result)}\n{self.replay_command(result, explore=explore)}"
-        )
+        lines = [format_counterexample(finding, result), self.exposure(), self.replay_command(result, explore=explore)]
+        return AssertionError("\n".join(filter(None, lines)))
 
     def replay_command(self, result: FlowResult, *, explore: bool) -> str:
         """Return the command that reproduces a run."""
@@ -115,9 +122,14 @@ class simulate:
 
     The flow's invariants are checked too. A failure is shrunk, and reported with its trace and a replay command.
 
-    In the full tier, tasks with `real = true` run in a copy of the working directory. Writing outside it, opening a
-    socket or starting a subprocess raises `UsageError`. Native code that uses absolute paths or the network is not
-    confined, but a change to the project's real files raises `UsageError` too.
+    With `real=True`, or if the flow declares `[sim.services]`, the simulation runs in a subprocess that is confined
+    like `graft sim`. It has the test's `sys.path`, environment and working directory. The test itself still runs in the
+    test process, with its fixtures. Its monkeypatches do not reach the subprocess, so install fakes in `[sim] setup`.
+    A patch of a module that the simulation imports raises `UsageError`.
+
+    Otherwise, tasks with `real = true` run in the test process, in a copy of the working directory. So does
+    `real=True` with `GRAFT_SIM_CONFINE=0`, unless the flow declares services. Monkeypatches then apply, but native code
+    and programs can reach real files and databases, as pytest's summary points out.
 
     Args:
         flow: The flow to simulate.
@@ -129,8 +141,7 @@ class simulate:
         tier: `"core"` or `"full"`. The default is `"core"`, unless the flow has real tasks.
         mocks: A file of recorded mocks, from `graft sim --from RUN --save-mocks FILE`.
         strict: Also fail on warnings and coverage gaps, such as a step that never ran.
-        real: Run all Python tasks and commands, as `graft sim --real` does. The kernel cannot confine a test runner, so
-            this requires `GRAFT_SIM_CONFINE=0`.
+        real: Run all Python tasks and commands, as `graft sim --real` does.
     """
 
     flow: NamedFlow
@@ -174,6 +185,59 @@ class simulate:
             UsageError: If the flow cannot be simulated.
         """
         self._is_used = True
+        sweep = _Sweep(
+            flow=str(self.flow),
+            faults=self.faults if isinstance(self.faults, str) else tuple(self.faults),
+            members=self.members,
+            unattended=self.unattended,
+            explore=self.explore,
+            tier=self.tier,
+            mocks=self.mocks,
+            strict=self.strict,
+            real=self.real,
+        )
+        next_seed = partial(next, self._seeds(), None)
+        check = partial(_check_claim, claim)
+        if self.real and os.environ.get(SWITCH) != "0":
+            return call_confined(sweep.run, [next_seed, check, report_exposure])
+        return sweep.run(next_seed, check, report_exposure)
+
+    def _seeds(self) -> Iterator[int]:
+        is_empty = True
+        for seed in range(self.seeds) if isinstance(self.seeds, int) else self.seeds:
+            is_empty = False
+            yield seed
+        if is_empty:
+            raise UsageError(f"there are no seeds in {self.seeds!r}", hint="pass a number, a list or a range")
+
+
+@frozen(kw_only=True)
+class _Sweep:
+    """The part of `simulate` that runs either in the test process or in a confined subprocess."""
+
+    flow: str
+    faults: Sequence[str]
+    members: int | None
+    unattended: bool
+    explore: bool
+    tier: str | None
+    mocks: str | Path | None
+    strict: bool
+    real: bool
+
+    def run(
+        self,
+        next_seed: Callable[[], int | None],
+        check: Callable[[FlowResult, str], Finding | None],
+        report: Callable[[str], None],
+    ) -> FlowSweep:
+        """Run the sweep. The arguments always run in the test process.
+
+        Args:
+            next_seed: Returns the next seed, or None after the last.
+            check: Applies the test's claim to a result, given the command that reproduces it.
+            report: Receives the notice about exposed data, if there is one.
+        """
         try:
             tested = TestedFlow.of(
                 self.flow,
@@ -185,41 +249,37 @@ class simulate:
                 real=self.real,
             )
             with closing(tested.simulator):
-                return self._simulate(tested, claim)
+                if notice := tested.exposure():
+                    report(notice)
+                return self._simulate(tested, iter(next_seed, None), check)
         finally:
             shared_view.discard()
 
-    def _simulate(self, tested: TestedFlow, claim: Callable[[FlowResult], object]) -> FlowSweep:
+    def _simulate(
+        self, tested: TestedFlow, seeds: Iterable[int], check: Callable[[FlowResult, str], Finding | None]
+    ) -> FlowSweep:
         sweep = FlowSweep()
-        simulator = evolve(
-            tested.simulator,
-            assertion=partial(_check_claim, claim, partial(tested.replay_command, explore=self.explore)),
-        )
-        seeds = range(self.seeds) if isinstance(self.seeds, int) else self.seeds
+        command = partial(tested.replay_command, explore=self.explore)
+        simulator = evolve(tested.simulator, assertion=lambda result: check(result, command(result)))
         runs = explore(simulator, sweep.explored, 1) if self.explore else run_seeds(simulator, seeds, 1)
         with closing(runs) as results:
             for result in results:
                 sweep.add(result)
                 if result.findings:
                     raise tested.failure(*simulator.reproduce(result.trial, result.findings[0]), explore=self.explore)
-        if not sweep.seeds and not self.explore:
-            raise UsageError(f"there are no seeds in {self.seeds!r}", hint="pass a number, a list or a range")
         missing = simulator.coverage_gaps(sweep)
         for finding in simulator.baseline.findings:  # the seeds need not include a fault-free run
             raise tested.failure(simulator.baseline, finding, explore=self.explore)
-        sweep.advice = advise(
-            tested.declared, tested.simulator, sweep, partial(tested.replay_command, explore=self.explore)
-        )
+        sweep.advice = advise(tested.declared, tested.simulator, sweep, command)
         if self.strict:
             missing += [f"{advice.location}: {advice.message}" for advice in sweep.advice if advice.is_warning]
             missing += [gap.text for gap in simulator.coverage_report(sweep).gaps]
-        assert not missing, "\n".join(missing)
+        if missing:
+            raise AssertionError("\n".join(filter(None, [*missing, tested.exposure()])))
         return sweep
 
 
-def _check_claim(
-    claim: Callable[[FlowResult], object], replay_command: Callable[[FlowResult], str], result: FlowResult
-) -> Finding | None:
+def _check_claim(claim: Callable[[FlowResult], object], result: FlowResult, command: str) -> Finding | None:
     try:
         claim(result)
     except AssertionError as error:
@@ -229,6 +289,6 @@ def _check_claim(
             "test", "", f"{Path(frame.filename).name}, line {frame.lineno}: {message}", line=len(result.story)
         )
     except BaseException as error:  # `pytest.fail` raises a BaseException
-        error.add_note(replay_command(result))
+        error.add_note(command)
         raise
     return None

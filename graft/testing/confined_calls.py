@@ -1,0 +1,173 @@
+"""Calls from a test into a confined subprocess, which can call back.
+
+A test runner outlives the simulation, so it is never confined. The subprocess is a new interpreter: a fork would
+inherit the runner's real connections, the thread pools of native libraries without their threads, and a random hash
+seed. It enters `confined_imports`, like the `graft sim` command.
+
+The two processes take turns on one connection. The subprocess sends a `_Callback` and waits for its result, until it
+sends a `_Returned` or a `_Raised`. It leads a session, so only the test process receives Ctrl-C, and then stops it.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from multiprocessing.connection import Connection, Pipe
+from typing import Any, Final, TypeVar
+
+from attrs import frozen
+
+from graft.errors import GraftError, UsageError
+from graft.platform.processes import signal_name
+from graft.sim.full.imports import confined_imports
+from graft.testing.monkeypatches import Monkeypatches
+
+T = TypeVar("T")
+
+EXIT_SECONDS: Final = 30.0  # for the subprocess to remove its files and stop its servers, before it is killed
+POLL_SECONDS: Final = 0.5
+_COMMAND: Final = (
+    f"import sys; sys.path[:] = sys.argv[3:]; from {__name__} import serve; serve(*map(int, sys.argv[1:3]))"
+)
+
+
+@frozen
+class _Callback:
+    index: int
+    arguments: tuple[Any, ...]
+
+
+@frozen
+class _Returned:
+    value: Any
+
+
+@frozen
+class _Raised:
+    error: Exception
+
+
+def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., Any]]) -> T:
+    """Return `function(*callbacks)`, where the function runs in a confined subprocess, and the callbacks run here.
+
+    An exception from a callback stops the subprocess, and propagates unchanged. Everything that passes between the
+    processes must be picklable.
+
+    Raises:
+        UsageError: If the subprocess exits, or imports a module that is monkeypatched here.
+    """
+    patches = Monkeypatches.find()
+    with _start_subprocess() as (process, connection):
+        message = _exchange(process, connection, (function, len(callbacks), patches))
+        while isinstance(message, _Callback):
+            message = _exchange(process, connection, callbacks[message.index](*message.arguments))
+    if isinstance(message, _Raised):
+        raise message.error
+    value: T = message.value
+    return value
+
+
+@contextmanager
+def _start_subprocess() -> Iterator[tuple[subprocess.Popen[bytes], Connection]]:
+    ours, theirs = Pipe()
+    flags = "-BPc" if sys.dont_write_bytecode else "-Pc"
+    with ours:
+        with theirs:
+            process = subprocess.Popen(
+                [sys.executable, flags, _COMMAND, str(theirs.fileno()), str(os.getpid()), *map(str, sys.path)],
+                stdin=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno()],
+                env=os.environ | {"PYTHONHASHSEED": "1"},
+                start_new_session=True,
+            )
+        try:
+            yield process, ours
+        finally:
+            ours.close()
+            _reap(process)
+
+
+def _exchange(process: subprocess.Popen[bytes], connection: Connection, value: object) -> Any:
+    """Send a value to the subprocess, and return its next message."""
+    try:
+        connection.send(value)
+        # A program that a task has started may keep the connection open after the subprocess has exited.
+        while process.poll() is None and not connection.poll(POLL_SECONDS):
+            continue
+        if connection.poll():
+            return connection.recv()
+    except (EOFError, ConnectionError):
+        pass
+    except BaseException:  # Ctrl-C or a test's timeout, while the subprocess is busy
+        process.send_signal(signal.SIGINT)
+        raise
+    status = process.wait()
+    reason = f"exited with status {status}" if status >= 0 else f"was killed by {signal_name(-status)}"
+    raise UsageError(
+        f"the simulation's process {reason}",
+        hint="see its standard error; a task may have called `os._exit`, or crashed in native code",
+    )
+
+
+def _reap(process: subprocess.Popen[bytes]) -> None:
+    """Wait for the subprocess to exit, and kill whatever remains of its process group."""
+    try:
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(EXIT_SECONDS)
+    finally:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def serve(descriptor: int, parent: int) -> None:
+    """Serve one call in the subprocess."""
+    os.set_inheritable(descriptor, False)
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job inherits that it is ignored.
+    # These exceptions mean that the test process no longer waits for a result.
+    with Connection(descriptor) as connection, suppress(KeyboardInterrupt, EOFError, ConnectionError):
+        function, count, patches = connection.recv()
+        callbacks = [partial(_call_back, connection, patches, index) for index in range(count)]
+        try:
+            with confined_imports(owns_process=True):
+                connection.send(_outcome(partial(function, *callbacks), patches))
+        except GraftError as error:
+            connection.send(_Raised(error))
+
+
+def _call_back(connection: Connection, patches: Monkeypatches, index: int, *arguments: Any) -> Any:
+    patches.refuse_ignored()
+    try:
+        connection.send(_Callback(index, arguments))
+        return connection.recv()
+    except (EOFError, ConnectionError):
+        raise KeyboardInterrupt from None
+
+
+def _outcome(call: Callable[[], object], patches: Monkeypatches) -> _Returned | _Raised:
+    try:
+        try:
+            return _Returned(call())
+        finally:
+            patches.refuse_ignored()  # An ignored patch may also be the cause of a failure.
+    except Exception as error:
+        return _Raised(_portable(error))
+
+
+def _portable(error: Exception) -> Exception:
+    """Return an exception that the test process can unpickle without importing the user's code."""
+    if isinstance(error, GraftError) or type(error) is AssertionError:
+        return error
+    portable = RuntimeError(f"{type(error).__name__}: {error}")
+    if type(error).__module__ == "builtins":
+        with suppress(Exception):
+            portable = pickle.loads(pickle.dumps(error))
+    portable.add_note(f"In the simulation's process:\n{''.join(traceback.format_exception(error))}")
+    return portable

@@ -1,0 +1,31 @@
+"""Notices about the real data that incompletely confined simulations expose.
+
+They are not warnings, which would fail a suite that runs with `-W error`. The pytest plugin shows them in its terminal
+summary. It imports this module wherever Graft is installed, so this module imports nothing else of Graft.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_collectors: list[list[str]] = []
+
+
+@contextmanager
+def collect_exposures() -> Iterator[list[str]]:
+    """Yield a list that receives the notices of the block."""
+    _collectors.append([])
+    try:
+        yield _collectors[-1]
+    finally:
+        _collectors.pop()
+
+
+def report_exposure(notice: str) -> None:
+    """Pass a notice to the innermost collector, or print it if there is none."""
+    if _collectors:
+        _collectors[-1].append(notice)
+    else:
+        print(f"graft: {notice}", file=sys.stderr)
