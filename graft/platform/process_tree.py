@@ -73,11 +73,11 @@ def fork_tree(on_parent_death: Callable[[], None]) -> ProcessTree | None:
             return ProcessTree(reaper, earlier_children)
         reaper = os.getpid()
         become_subreaper()
-        _signal_on_parent_death(signal.SIGCHLD, parent)
+        signal_on_parent_death(signal.SIGCHLD, parent)
         if child := os.fork():
             os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # the other two must see each other's end of a pipe close
             _reap(parent, child, on_parent_death)
-        _signal_on_parent_death(signal.SIGKILL, reaper)
+        signal_on_parent_death(signal.SIGKILL, reaper)
         return None
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -141,7 +141,8 @@ def _children() -> set[int]:
     return {pid for pid, parent, _ in processes(zombies=True) if parent == own}
 
 
-def _signal_on_parent_death(number: int, parent: int) -> None:
+def signal_on_parent_death(number: int, parent: int) -> None:
+    """Have this process receive a signal when the thread that started it ends. `parent` is that thread's process."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number))
     if os.getppid() != parent:
         signal.raise_signal(number)

@@ -24,14 +24,19 @@ from typing import Any, Final, TypeVar
 
 from attrs import frozen
 
+from graft.app.simulation.driver import fixed_hash_seed
 from graft.errors import GraftError, UsageError
+from graft.plan.sim_settings import Services
+from graft.platform import LINUX
+from graft.platform.process_tree import signal_on_parent_death
 from graft.platform.processes import signal_name
 from graft.sim.full.imports import confined_imports
 from graft.testing.monkeypatches import Monkeypatches
 
 T = TypeVar("T")
 
-EXIT_SECONDS: Final = 30.0  # for the subprocess to remove its files and stop its servers, before it is killed
+UNWIND_SECONDS: Final = 5.0  # for the simulator to exit by itself, before SIGHUP
+CLEANUP_SECONDS: Final = 30.0  # for its supervisor to stop the servers and remove the files, before SIGKILL
 POLL_SECONDS: Final = 0.5
 _COMMAND: Final = (
     f"import sys; sys.path[:] = sys.argv[3:]; from {__name__} import serve; serve(*map(int, sys.argv[1:3]))"
@@ -54,18 +59,18 @@ class _Raised:
     error: Exception
 
 
-def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., Any]]) -> T:
+def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., Any]], services: Services) -> T:
     """Return `function(*callbacks)`, where the function runs in a confined subprocess, and the callbacks run here.
 
     An exception from a callback stops the subprocess, and propagates unchanged. Everything that passes between the
-    processes must be picklable.
+    processes must be picklable. The subprocess has servers for `services`.
 
     Raises:
         UsageError: If the subprocess exits, or imports a module that is monkeypatched here.
     """
     patches = Monkeypatches.find()
     with _start_subprocess() as (process, connection):
-        message = _exchange(process, connection, (function, len(callbacks), patches))
+        message = _exchange(process, connection, (function, len(callbacks), services, patches))
         while isinstance(message, _Callback):
             message = _exchange(process, connection, callbacks[message.index](*message.arguments))
     if isinstance(message, _Raised):
@@ -84,7 +89,7 @@ def _start_subprocess() -> Iterator[tuple[subprocess.Popen[bytes], Connection]]:
                 [sys.executable, flags, _COMMAND, str(theirs.fileno()), str(os.getpid()), *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                env=os.environ | {"PYTHONHASHSEED": "1"},
+                env=os.environ | {"PYTHONHASHSEED": fixed_hash_seed()},
                 start_new_session=True,
             )
         try:
@@ -120,7 +125,10 @@ def _reap(process: subprocess.Popen[bytes]) -> None:
     """Wait for the subprocess to exit, and kill whatever remains of its process group."""
     try:
         with suppress(subprocess.TimeoutExpired):
-            process.wait(EXIT_SECONDS)
+            process.wait(UNWIND_SECONDS)
+        process.send_signal(signal.SIGHUP)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(CLEANUP_SECONDS)
     finally:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
@@ -130,13 +138,17 @@ def _reap(process: subprocess.Popen[bytes]) -> None:
 def serve(descriptor: int, parent: int) -> None:
     """Serve one call in the subprocess."""
     os.set_inheritable(descriptor, False)
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job inherits that it is ignored.
+    # A background job inherits that these signals are ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    if LINUX:  # Elsewhere, the next callback notices that the test process is gone.
+        signal_on_parent_death(signal.SIGHUP, parent)
     # These exceptions mean that the test process no longer waits for a result.
     with Connection(descriptor) as connection, suppress(KeyboardInterrupt, EOFError, ConnectionError):
-        function, count, patches = connection.recv()
+        function, count, services, patches = connection.recv()
         callbacks = [partial(_call_back, connection, patches, index) for index in range(count)]
         try:
-            with confined_imports(owns_process=True):
+            with confined_imports(owns_process=True, services=services):
                 connection.send(_outcome(partial(function, *callbacks), patches))
         except GraftError as error:
             connection.send(_Raised(error))

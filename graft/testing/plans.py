@@ -8,9 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 
+from graft.app.simulation.declarations import declared_services
+from graft.errors import UsageError
 from graft.sim.flow.exploration import fault_points, named_trial
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.world import FlowResult
+from graft.sim.tiers import CORE
 from graft.testing.exposures import report_exposure
 from graft.testing.simulation import TestedFlow
 
@@ -69,6 +72,11 @@ def fault_plans(
     """
     from hypothesis import strategies
 
+    if tier != CORE and declared_services(str(flow)):
+        raise UsageError(
+            f"`fault_plans` runs in the test process, which has no servers for the [sim.services] of {flow}",
+            hint='use `simulate`, or pass tier="core" to mock all tasks',
+        )
     tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
     if notice := tested.exposure():
         report_exposure(notice)

@@ -17,6 +17,7 @@ from attrs import define, evolve, field, frozen
 
 from graft.app.flows.loading import compile_flow
 from graft.app.simulation.advice import advise, explain_errors, explain_finding
+from graft.app.simulation.declarations import check_services, declared_services
 from graft.app.simulation.mocked_flows import NamedFlow
 from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import apply_mocks, load_mocks
@@ -24,7 +25,7 @@ from graft.errors import UsageError
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
 from graft.sim.flow.exploration import explore
 from graft.sim.flow.invariants import Finding
-from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_seeds
+from graft.sim.flow.sweep import FlowSimulator, FlowSweep, run_sweep
 from graft.sim.flow.world import FlowResult
 from graft.sim.full.protection import SWITCH, exposure, require_confinement
 from graft.sim.full.scratch import shared_view
@@ -72,6 +73,8 @@ class TestedFlow:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
         simulation = with_other_flows(evolve(simulation, runs_all=real))
         tier = choose_tier(tier, simulation)
+        if tier == FULL and simulation.has_real_steps:
+            check_services(str(flow), simulation.environment.services)
         if real and tier == CORE:
             raise UsageError('real=True and tier="core" are mutually exclusive')
         with explain_errors(compiled.declared):
@@ -198,8 +201,10 @@ class simulate:
         )
         next_seed = partial(next, self._seeds(), None)
         check = partial(_check_claim, claim)
-        if self.real and os.environ.get(SWITCH) != "0":
-            return call_confined(sweep.run, [next_seed, check, report_exposure])
+        # With services, modules must be imported anew: those of this process may have connected to real databases.
+        services = () if self.tier == CORE else declared_services(sweep.flow)
+        if services or (self.real and os.environ.get(SWITCH) != "0"):
+            return call_confined(sweep.run, [next_seed, check, report_exposure], services)
         return sweep.run(next_seed, check, report_exposure)
 
     def _seeds(self) -> Iterator[int]:
@@ -260,8 +265,13 @@ class _Sweep:
     ) -> FlowSweep:
         sweep = FlowSweep()
         command = partial(tested.replay_command, explore=self.explore)
-        simulator = evolve(tested.simulator, assertion=lambda result: check(result, command(result)))
-        runs = explore(simulator, sweep.explored, 1) if self.explore else run_seeds(simulator, seeds, 1)
+
+        def assertion(result: FlowResult) -> Finding | None:
+            # The claim sees the runs of its seeds. Those include cancellations and late errors if it names them.
+            return None if result.trial.is_additional else check(result, command(result))
+
+        simulator = evolve(tested.simulator, assertion=assertion)
+        runs = explore(simulator, sweep.explored, 1) if self.explore else run_sweep(simulator, seeds, 1)
         with closing(runs) as results:
             for result in results:
                 sweep.add(result)
