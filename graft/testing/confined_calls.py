@@ -89,7 +89,7 @@ def _start_subprocess() -> Iterator[tuple[subprocess.Popen[bytes], Connection]]:
                 [sys.executable, flags, _COMMAND, str(theirs.fileno()), str(os.getpid()), *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                env=os.environ | {"PYTHONHASHSEED": fixed_hash_seed()},
+                env=os.environb | {b"PYTHONHASHSEED": fixed_hash_seed()},
                 start_new_session=True,
             )
         try:

@@ -24,8 +24,8 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.usercode.source_tracking import is_project_code
 
-# pytest patches itself, and `sys` and `time` hold what a simulation sets up by itself, such as streams and clocks.
-IRRELEVANT_PACKAGES: Final = frozenset({"_pytest", "pytest", "pdb", "graft", "graft_dsl", "sys", "time"})
+# pytest patches itself, and a simulation has its own streams, temporary directory and clocks.
+IRRELEVANT_PACKAGES: Final = frozenset({"_pytest", "pytest", "pdb", "graft", "graft_dsl", "sys", "tempfile", "time"})
 PATCHERS: Final = (
     ("_pytest.monkeypatch", "MonkeyPatch"),
     ("unittest.mock", "_patch"),

@@ -220,8 +220,13 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
 
 def _restart_for_real_tasks() -> None:
     """Restart the command with a fixed hash seed, so that a replay iterates over sets in the same order."""
-    hash_seed = given if (given := os.environb.get(_HASH_SEED, b"")).isdigit() else b"1"
-    restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: hash_seed})
+    restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: fixed_hash_seed()})
+
+
+def fixed_hash_seed() -> bytes:
+    """Return the hash seed for a process with real tasks: the user's, unless that is random."""
+    given = os.environb.get(_HASH_SEED, b"")
+    return given if given.isdigit() else b"1"
 
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
