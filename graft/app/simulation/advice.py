@@ -25,7 +25,7 @@ from graft.sim.flow.world import FlowResult, Scenario
 
 _SIM_SETTING: Final = re.compile(
     r'\[(?P<array>\[)?sim(?P<tables>(?:\.(?:\w+|"[^"]*"))*)\]\]? '
-    r'(?P<key>\w+) = (?P<value>\{[^}]*\}|\[\{[^}]*\}\]|\[".*?"\]|"[^"]*"|true|…)'
+    r'(?P<key>\w+) = (?P<value>\{[^}]*\}|\[\{[^}]*\}\]|\[".*?"\]|"[^"]*"|true|false|…)'
 )
 _REWRITES: Final = {
     r'when = "default\(([\w-]+)\.out\.approved, false\)"': r".when(fn.default(\1.approved, False))",
@@ -47,7 +47,7 @@ def hint_for_file(hint: str, file: str) -> str:
 
 
 def _sim_argument(setting: re.Match[str]) -> str:
-    value = "True" if setting["value"] == "true" else setting["value"]
+    value = {"true": "True", "false": "False"}.get(setting["value"], setting["value"])
     if value.startswith(("{", "[{")):
         entries = re.sub(r'"?([\w.-]+)"? = ', r'"\1": ', value.strip("[]")[1:-1].strip())
         value = f"[{{{entries}}}]" if value.startswith("[") else f"{{{entries}}}"

@@ -41,6 +41,7 @@ from graft.member.cluster.member import ClusterMember
 from graft.member.server import lifecycle
 from graft.member.server.identity import DirectoryIdentity
 from graft.plan.artifacts import stored_file, stored_hashes
+from graft.plan.calls import is_function
 from graft.raft.driver import Founding
 from graft.raft.messages import Message
 from graft.service.local import LocalService
@@ -456,7 +457,8 @@ class TrioProcess:
             if external.called is not None:
                 return await self._call(attempt, action, external)
             await external.ended.wait()
-            if external.outcome is None or _is_timeout(external.outcome):
+            # The timeout with which a flow's function fails is that of a step which it has awaited.
+            if external.outcome is None or (_is_timeout(external.outcome) and not is_function(assignment.node)):
                 await trio.sleep_forever()
             assert external.outcome is not None
             if self._shared.settings.stores_artifacts and external.outcome.status == "succeeded":

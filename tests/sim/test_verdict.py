@@ -1,0 +1,297 @@
+"""A pass says what it is worth: the real tasks, those that were never reached, fakes and invented values."""
+
+import json
+import socket
+import sys
+from contextlib import closing
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from graft.errors import UsageError
+from graft.sim.flow.sweep import FlowSweep
+from graft.sim.in_process import hash_seeds
+from graft.testing import simulate
+from graft.testing.simulation import TestedFlow
+from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.support.terminals import graft_process
+
+HEADER = "import functools, socket, graft\nfrom graft import flow, task\n"
+PROFILE = """
+@task
+def profile() -> dict:
+    socket.create_connection({address})
+    return {{"plan": "free"}}
+
+@task
+def greet() -> None: ...
+
+@flow(sim={sim})
+async def main():
+    {body}
+"""
+
+
+@pytest.fixture(autouse=True)
+def isolated_imports(monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", "0")
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(hash_seeds, "HASH_SEEDS", ())
+    yield
+    for name in ("judged", "judged_tools"):
+        sys.modules.pop(name, None)
+
+
+@pytest.fixture
+def needs_server():
+    """Return a function that makes a flow whose task `profile` connects to a server that it has not declared."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield lambda body, sim=None: PROFILE.format(address=server.getsockname(), body=body, sim=sim or {})
+
+
+def write(source):
+    Path("judged.py").write_text(HEADER + dedent(source))
+    return "judged.py:main"
+
+
+def assess(source, *, real=False):
+    """Return the coverage of the run without faults, and the gaps that fail it."""
+    with closing(TestedFlow.of(write(source), 1, (), None, real=real).simulator) as simulator:
+        sweep = FlowSweep()
+        sweep.add(simulator.baseline)
+        return simulator.coverage_report(sweep), simulator.coverage_gaps(sweep)
+
+
+def failure_of(source, *, real=False):
+    with pytest.raises(UsageError) as raised:
+        assess(source, real=real)
+    return raised.value.message, raised.value.hint
+
+
+# Real and mocked tasks
+
+
+@pytest.mark.parametrize(
+    ("body", "sim", "tasks", "fails"),
+    [
+        ("await profile()", {}, {"real": 0, "of": 1}, True),
+        ("await profile(); await greet()", {}, {"real": 1, "of": 2}, False),
+        ("await profile()", {"mock": {"profile": {"real": False}}}, {"real": 0, "of": 1}, False),
+        ("await profile(); await greet()", {"mock": {"greet": {"real": False}}}, {"real": 0, "of": 2}, True),
+        ("await graft.sleep(1)", {}, {"real": 0, "of": 0}, False),
+    ],
+)
+def test_real_fails_only_if_it_had_to_mock_and_ran_nothing(needs_server, body, sim, tasks, fails):
+    report, missing = assess(needs_server(body, sim), real=True)
+    assert report.tasks == tasks
+    assert missing == ["--real had to mock every task that it reached: `profile`"] * fails
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--seeds=1", pytest.param("--seed=0", marks=pytest.mark.release)])
+def test_every_report_says_that_no_task_ran(needs_server, option):
+    flow = write(needs_server("await profile()"))
+    reports = ("--json", "--junit=sim.xml", "--html=sim.html")
+    code, out, err = graft_process("sim", flow, "--real", option, "--members=1", *reports, cwd=Path.cwd())
+    assert code == 1, err
+    record = json.loads(out.splitlines()[-1])
+    assert record["coverage"]["tasks"] == {"real": 0, "of": 1}
+    assert record["not_tested"] == ["--real had to mock every task that it reached: `profile`"]
+    assert '@flow(sim={"services": {"DATABASE_URL"' in out.replace('\\"', '"') or option == "--seed=0"
+    assert 'failures="1"' in Path("sim.xml").read_text()
+    for file in ("sim.xml", "sim.html"):
+        assert "could not run the tasks; 0 of 1 task ran for real" in Path(file).read_text()
+
+
+@pytest.mark.release
+def test_simulate_fails_if_it_had_to_mock_every_task(needs_server):
+    with pytest.raises(AssertionError, match="had to mock every task that it reached: `profile`"):
+        simulate(write(needs_server("await profile()")), seeds=1, members=1, real=True).play()
+
+
+# Tasks that were never reached
+
+TOOLS = """
+from graft import task
+
+@task
+def by_module(): ...
+@task
+def by_import(): ...
+@task
+def reached(): ...
+@task
+def same_name_as_a_field(): ...
+"""
+ROUTES = """
+import judged_tools
+
+@task
+def direct(): ...
+@task
+def in_helper(): ...
+@task
+def in_table(): ...
+@task
+def in_closure(): ...
+@task
+def in_method(): ...
+@task
+def in_sub_flow(): ...
+@task
+def configured(): ...
+@task
+def as_undo(): ...
+@task
+def renamed(): called_by_a_task()
+@task
+def called_by_a_task(): ...
+@task
+def in_unused_method(): ...
+@task
+def unrelated(): ...
+
+async def helper(): await in_helper()
+def wrap(step):
+    async def call(): await step()
+    return call
+class Desk:
+    async def serve(self): await in_method()
+    async def unused(self): await in_unused_method()
+@flow
+async def child(): await in_sub_flow()
+@flow
+async def other(): await unrelated()
+
+TABLE = {"a": [functools.partial(in_table)], "b": configured.using(timeout="1s")}
+wrapped = wrap(in_closure)
+
+@flow
+async def main(kind: str = ""):
+    await renamed.using(name="first")()
+    await judged_tools.reached()
+    if kind:
+        from judged_tools import by_import
+        async def nested(): await direct().undo(as_undo)
+        await nested(), helper(), TABLE[kind], wrapped(), Desk().serve(), child(), by_import()
+        await judged_tools.by_module(kind.same_name_as_a_field, "unrelated")
+"""
+
+
+def test_the_tasks_that_a_flow_can_call_but_never_reached_are_gaps():
+    Path("judged_tools.py").write_text(TOOLS)
+    report, _ = assess(ROUTES)
+    expected = "as_undo by_import by_module configured direct in_closure in_helper in_method in_sub_flow in_table"
+    assert sorted(gap.subject for gap in report.gaps) == sorted(report.never_ran) == expected.split()
+    assert report.tasks == {"real": 0, "of": 12}
+
+
+DESK = """
+@task
+def refund(): ...
+
+@flow(sim=%s)
+async def main():
+    request = await anext(graft.requests("ask", str))
+    if request.data == "refund":
+        await refund()
+    await request.reply()
+"""
+
+
+def test_an_unreached_task_fails_a_strict_simulation():
+    with pytest.raises(AssertionError, match=r"`refund` \(judged.py:4\) never ran"):
+        simulate(write(DESK % {}), seeds=1, strict=True).play()
+
+
+def test_the_hint_for_an_unreached_task_names_the_request():
+    (gap,) = assess(DESK % {})[0].gaps
+    assert "the request `ask`, supply that: [sim.mock.ask] returns = …" in gap.hint
+
+
+def test_a_supplied_request_closes_the_gap():
+    results = []
+    simulate(write(DESK % {"mock": {"ask": {"returns": "refund"}}}), seeds=1, strict=True).play(results.append)
+    trace = "\n".join(line.text for line in results[0].story)
+    assert "request: ask" in trace
+    assert "request:ask" not in trace
+
+
+# Fakes
+
+FAKES = """
+import pathlib, unittest.mock
+STORE = {}
+client = None
+
+def install():
+    global client
+    client = unittest.mock.Mock()
+def library_state(): return getattr(functools, "_fake", 0)
+def file_state(): return pathlib.Path("state").read_text()
+def restore():
+    yield
+    vars(functools).pop("_fake", None)
+
+@task
+def provision(): %s
+
+@flow(sim=%s)
+async def main(): await provision()
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "sim", "is_gap"),
+    [
+        ("STORE['done'] = True", {"setup": "judged:install"}, True),
+        ("client.send()", {"setup": "judged:install"}, True),
+        ("functools._fake = 1", {"setup": "judged:restore", "snapshot": "judged:library_state"}, True),
+        ("pathlib.Path('state').write_text('a')", {"setup": "judged:install", "snapshot": "judged:file_state"}, False),
+        ("STORE['cached'] = True", {}, False),
+    ],
+)
+def test_a_task_that_uses_a_fake_is_a_gap(body, sim, is_gap):
+    report, _ = assess(FAKES % (body, sim), real=True)
+    assert [gap.subject for gap in report.gaps if gap.kind == "fake"] == ["provision"] * is_gap
+
+
+# Invented values
+
+
+def test_a_failure_on_an_invented_result_says_why_the_task_was_mocked(needs_server):
+    message, hint = failure_of(needs_server("return (await profile())['plan']"), real=True)
+    assert "on invented values: python.KeyError: no key 'plan'" in message
+    assert "the flow may be correct, because the simulator has invented the result of `profile`" in hint
+    assert "`profile` was mocked: judged, line 6, connects to 127.0.0.1" in hint
+    assert '@flow(sim={"mock": {"profile": {"returns": …}}})' in hint
+
+
+def test_a_failure_names_invented_signals_and_params():
+    source = "@flow\nasync def main(user: str):\n    return int(await graft.signal('item', returns=str))"
+    _, hint = failure_of(source)
+    assert 'supply the signal `item`: @flow(sim={"mock": {"item_step": {"returns": …}}})' in hint
+    assert '@flow(sim={"params": {"user": …}})' in hint
+
+
+def test_a_failure_of_real_code_is_not_blamed_on_invented_values():
+    source = "@task\ndef divide(): 1 / 0\n@flow\nasync def main(): await divide()"
+    message, hint = failure_of(source, real=True)
+    assert "invented" not in message + hint
+    assert '{"divide": {"real": False}}' in hint
+
+
+# Errors of a flow's function
+
+
+def test_an_uncaught_timeout_ends_the_run_in_the_full_tier():
+    source = "@flow\nasync def main(): await graft.signal('paid', timeout='1h')"
+    with closing(TestedFlow.of(write(source), 1, ["no_answer"], "full").simulator) as simulator:
+        result = next(run for run in map(simulator.run_seed, range(20)) if run.fired["no_answer"])
+    assert (result.status, result.findings) == ("failed", ())
+
+
+def test_an_option_that_is_none_gets_a_hint_that_fits():
+    with pytest.raises(AssertionError, match=r"(?s)`timeout` is None.*omit the option"):
+        simulate(write("@flow\nasync def main(): await graft.signal('paid', timeout=None)"), seeds=1).play()
