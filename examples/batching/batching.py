@@ -5,22 +5,23 @@ from contextlib import suppress
 from datetime import timedelta
 
 import graft
-from graft import Retry, flow, signal, task
+from graft import Context, Retry, flow, signal, task
 
 IDLE = timedelta(minutes=10)
 
 
 @task(retry=Retry(10))
-def send_digest(user: str, events: list[str]) -> None:
-    with open("digests.txt", "a") as file:
-        print(user, *events, file=file)
+def send_digest(ctx: Context, user: str, events: list[str]) -> None:
+    """Send a digest, unless an earlier attempt has. A mail service would recognize the key in the same way."""
+    with open("digests.txt", "a+") as file:
+        file.seek(0)
+        if f"({ctx.idempotency_key})" not in file.read():
+            print(user, *events, f"({ctx.idempotency_key})", file=file)
 
 
-@flow
-async def digest(
-    user: str, quiet: timedelta = timedelta(seconds=2), size: int = 100, idle: timedelta | None = None
-) -> None:
-    """Send a user's events in batches. With `idle`, end when no event has arrived for that long."""
+@flow(sim={"params": {"user": "ada", "size": 3}})
+async def digest(user: str, quiet: timedelta = timedelta(seconds=2), size: int = 100, idle: timedelta = IDLE) -> None:
+    """Send a user's events in batches, and end when none has arrived for `idle`."""
     try:
         events = [await signal("event", returns=str, timeout=idle)]
     except TimeoutError:
@@ -49,13 +50,13 @@ async def close_and_drain(user: str, size: int) -> None:
 
 def notify(user: str, event: str, **params: object) -> graft.Run:
     """Add an event to a user's next digest. The event is its own id, so a repeated call has no effect."""
-    params = {"user": user, "idle": IDLE, **params}
+    params = {"user": user, **params}
     return graft.signal_with_start(digest, "event", event, alias=f"digest-{user}", params=params, signal_id=event)
 
 
 async def anotify(user: str, event: str, **params: object) -> graft.AsyncRun:
     """Add an event like `notify`, from async code or from a flow."""
-    params = {"user": user, "idle": IDLE, **params}
+    params = {"user": user, **params}
     return await graft.asignal_with_start(
         digest, "event", event, alias=f"digest-{user}", params=params, signal_id=event
     )

@@ -5,7 +5,7 @@ from batching import anotify
 from graft import flow
 
 
-@flow
+@flow(sim={"params": {"number": 7, "followers": ["bob", "eve"]}})
 async def comment(number: int, followers: list[str]) -> None:
     for user in followers:
         await anotify(user, f"comment-{number}")

@@ -6,7 +6,7 @@ import graft
 from graft import flow
 
 
-@flow
+@flow(sim={"params": {"user": "ada", "items": ["mug", "anvil"]}})
 async def reorder(user: str, items: list[str]) -> int:
     """Buy those of the items that are still for sale, with whatever is in the cart, and return the price in cents."""
     run = await graft.astart(cart, alias=f"cart-{user}")

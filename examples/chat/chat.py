@@ -40,7 +40,13 @@ async def refund(order: str) -> str:
     return await pay_back(order)
 
 
-@app.flow
+SIMULATION = {
+    "mock": {"say": {"returns": "Refund A17, please."}},
+    "http": {"http://model.test": {"app": "simulation:model"}},
+}
+
+
+@app.flow(sim=SIMULATION)
 async def conversation() -> None:
     history: list[ModelMessage] = []
     messages = graft.requests("say", str)

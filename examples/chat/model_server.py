@@ -21,24 +21,31 @@ def deltas_for(messages):
     return [{"content": word} for word in re.findall(r"\s*\S+", text)]
 
 
+def events_for(deltas):
+    """Yield the server-sent events of a completion."""
+    for delta in deltas:
+        yield event_for(delta, None)
+    yield event_for({}, "stop")
+    yield "data: [DONE]\n\n"
+
+
+def event_for(delta, finish_reason):
+    choice = {"index": 0, "delta": {"role": "assistant", **delta}, "finish_reason": finish_reason}
+    chunk = {"id": "chat", "object": "chat.completion.chunk", "created": 1, "model": "scripted"}
+    return f"data: {json.dumps(chunk | {'choices': [choice]})}\n\n"
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         messages = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["messages"]
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
         self.end_headers()
-        for delta in self.deltas(messages):
-            self.send_chunk(delta, None)
-        self.send_chunk({}, "stop")
-        self.wfile.write(b"data: [DONE]\n\n")
+        for event in events_for(self.deltas(messages)):
+            self.wfile.write(event.encode())
 
     def deltas(self, messages):
         return deltas_for(messages)
-
-    def send_chunk(self, delta, finish_reason):
-        choice = {"index": 0, "delta": {"role": "assistant", **delta}, "finish_reason": finish_reason}
-        chunk = {"id": "chat", "object": "chat.completion.chunk", "created": 1, "model": "scripted"}
-        self.wfile.write(f"data: {json.dumps(chunk | {'choices': [choice]})}\n\n".encode())
 
 
 if __name__ == "__main__":

@@ -18,6 +18,11 @@ clients = SimpleNamespace()  # The lifespan sets `payments`.
 logger = logging.getLogger("shop")
 
 DATABASE_RETRY = Retry(10, on=["python.OperationalError"])
+SIMULATION = {
+    "services": {"DATABASE_URL": "postgresql"},
+    "http": {"http://payments.test": {"app": "provider:api"}},
+    "setup": "simulation:set_up",
+}
 
 
 class Cart(BaseModel):
@@ -92,7 +97,7 @@ async def record_sale(ctx: Context, cents: int, tracking: str) -> None:
         await db.execute("INSERT INTO sales VALUES (%s, %s, %s) ON CONFLICT DO NOTHING", (ctx.run_id, cents, tracking))
 
 
-@app.flow
+@app.flow(sim=SIMULATION | {"params": {"cart": {"item": "mug", "card": "visa"}}})
 async def order(cart: Cart) -> str:
     """Reserve and charge for a cart, and wait for the warehouse to ship it."""
     cents = await reserve(cart).undo(restock, cart)
@@ -115,7 +120,7 @@ async def find_low_stock() -> list[str]:
     return items
 
 
-@app.flow(schedules=[{"cron": "0 6 * * *"}])
+@app.flow(schedules=[{"cron": "0 6 * * *"}], sim=SIMULATION)
 async def check_stock() -> list[str]:
     """Report the items to reorder."""
     return await find_low_stock()

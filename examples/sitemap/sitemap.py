@@ -21,7 +21,7 @@ def fetch_links(url: str) -> list[str] | None:
         raise
 
 
-@flow(resources={"connections": 4})
+@flow(resources={"connections": 4}, sim={"http": {"http://127.0.0.1:8018": {"app": "simulation:site"}}})
 async def sitemap(root: str = "http://127.0.0.1:8018/") -> dict[str, list[str]]:
     seen, broken = {root}, set()
 

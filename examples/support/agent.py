@@ -46,7 +46,7 @@ async def use_tool(name: str, order: str) -> dict:
         return {"refused": True}
 
 
-@flow
+@flow(sim={"setup": "simulation:set_up", "http": {"http://model.test": {"model": "simulation:ScriptedModel"}}})
 async def support(question: str = "Order A17 arrived broken. Can I have my money back?", model: str = "scripted"):
     messages = [{"role": "user", "content": question}]
     while (reply := await ask(model, messages)).get("tool_calls"):

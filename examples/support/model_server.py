@@ -20,16 +20,19 @@ def reply_to(messages):
     return {"tool_calls": [{"id": f"call_{len(messages)}", "type": "function", "function": function}]}
 
 
+def completion_for(request):
+    message = {"role": "assistant", **reply_to(request["messages"])}
+    choice = {"index": 0, "message": message, "finish_reason": "stop" if "content" in message else "tool_calls"}
+    return {"id": "chat", "object": "chat.completion", "created": 0, "model": request["model"], "choices": [choice]}
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        message = {"role": "assistant", **reply_to(request["messages"])}
-        choice = {"index": 0, "message": message, "finish_reason": "stop" if "content" in message else "tool_calls"}
-        completion = {"id": "chat", "object": "chat.completion", "created": 0, "model": request["model"]}
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
         self.end_headers()
-        self.wfile.write(json.dumps(completion | {"choices": [choice]}).encode())
+        self.wfile.write(json.dumps(completion_for(request)).encode())
 
 
 if __name__ == "__main__":

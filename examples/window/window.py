@@ -10,8 +10,10 @@ ITEMS_PER_HISTORY = 1000
 
 @task
 def record(item: int) -> None:
-    with open("processed.txt", "a") as file:
-        print(item, file=file)
+    with open("processed.txt", "a+") as file:
+        file.seek(0)
+        if str(item) not in file.read().split():  # An earlier attempt may have recorded it.
+            print(item, file=file)
 
 
 @flow

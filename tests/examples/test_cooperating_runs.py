@@ -62,7 +62,8 @@ def test_a_flow_sends_events_and_an_idle_digest_ends_without_losing_any(tmp_path
     (tmp_path / "batching.py").write_text(source.replace("minutes=10", "0").replace("seconds=2", "0"))
     (tmp_path / "main.py").write_text(DIGESTS)
     python(tmp_path, "main.py")
-    assert (tmp_path / "digests.txt").read_text().splitlines() == ["ada comment-7", "ada liked", "eve a b", "eve c"]
+    digests = [line.partition(" (")[0] for line in (tmp_path / "digests.txt").read_text().splitlines()]
+    assert digests == ["ada comment-7", "ada liked", "eve a b", "eve c"]
 
 
 # Item 0 lasts until the last item has started, two restarts later, and item 3 fails.

@@ -1,0 +1,31 @@
+"""The newsletter's jobs in one flow, for `graft sim --real`, which does not set up Django."""
+
+import django
+from django.conf import settings
+from django.core.management import call_command
+from django.db import connections
+
+settings.configure(
+    INSTALLED_APPS=["news"],
+    # A relative path leads to the simulation's copy of this directory.
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "simulation.sqlite3"}},
+    EMAIL_BACKEND="django.core.mail.backends.console.EmailBackend",
+)
+django.setup()
+
+from news.flows import app, onboard, send_issue, sweep  # noqa: E402
+from news.models import Issue, Subscriber  # noqa: E402
+
+
+def set_up():
+    call_command("migrate")
+    Subscriber.objects.create(pk=1, email="ada@example.com")
+    Issue.objects.create(pk=1, subject="Hello")
+    connections.close_all()
+
+
+@app.flow(sim={"setup": "simulation:set_up"})
+async def newsletter() -> None:
+    await onboard(1)
+    await send_issue(1)
+    await sweep()

@@ -1,0 +1,58 @@
+"""`graft sim --real` runs every task of every async example, and finds nothing."""
+
+import ast
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from graft.syntax_trees import parse_module
+from tests.support.programs import find_program
+from tests.support.terminals import graft_process
+
+pytestmark = pytest.mark.slow
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+
+
+def async_flows(file):
+    for node in parse_module(file.read_bytes()).body:
+        if isinstance(node, ast.AsyncFunctionDef):
+            decorators = (ast.unparse(getattr(decorator, "func", decorator)) for decorator in node.decorator_list)
+            if any(name.rpartition(".")[2] == "flow" for name in decorators):
+                yield f"{file.relative_to(EXAMPLES)}:{node.name}"
+
+
+# The flows inside a package are simulated through one at the top of their example.
+FLOWS = [flow for file in sorted(EXAMPLES.glob("*/*.py")) for flow in async_flows(file)]
+
+
+def simulate(flow, directory, *options):
+    example, _, target = flow.partition("/")
+    shutil.copytree(EXAMPLES / example, directory, dirs_exist_ok=True)
+    if '"postgresql"' in (directory / target.partition(":")[0]).read_text():
+        find_program("postgres", "postgresql")
+    code, out, err = graft_process("sim", target, "--real", "--json", *options, cwd=directory)
+    assert code == 0, out + err
+    return json.loads(out.splitlines()[-1])["coverage"]
+
+
+def test_every_async_example_is_simulated():
+    flows = [flow for file in EXAMPLES.glob("*/**/*.py") for flow in async_flows(file)]
+    assert {flow.partition("/")[0] for flow in flows} == {flow.partition("/")[0] for flow in FLOWS} >= {"batching"}
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("flow", FLOWS)
+def test_all_tasks_run_and_survive_every_crash(flow, tmp_path):
+    coverage = simulate(flow, tmp_path)
+    assert coverage["tasks"]["real"] == coverage["tasks"]["of"] > 0
+    assert all(count["tried"] == count["of"] for count in coverage["task_faults"].values())
+
+
+def test_a_digest_is_sent_once_after_a_crash_and_needs_no_idle_param(tmp_path):
+    options = ("--seed=0", "--only=send_digest:crash@end", "--members=1")
+    coverage = simulate("batching/batching.py:digest", tmp_path, *options)
+    assert coverage["tasks"] == {"real": 1, "of": 1}
+    assert coverage["task_faults"]["task_crash"]["tried"] == 1
