@@ -21,9 +21,11 @@ instead, and calls `Link.wait` in between.
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum, auto
@@ -63,14 +65,16 @@ class Sender(Protocol):
     def receive(self, link: Link) -> None:
         """Note that bytes from this sender have arrived."""
 
-    def refuse(self) -> None:
-        """Note that an error is sent because the sender is dead."""
+    def refuse(self) -> bool:
+        """Prepare a dead sender for an error. Return False if it was abandoned, and must get no response."""
 
     def announce(self, text: str) -> Verdict: ...
 
     def pause(self, link: Link) -> None: ...
 
     def wait(self, link: Link, seconds: float) -> bool: ...
+
+    def give_up(self, reason: str, hint: str) -> None: ...
 
 
 class Activity(Enum):
@@ -114,6 +118,8 @@ class Link:
         sender: The sender of the latest request, or None if that is not a task.
         protocol: The handler of this connection.
         is_imported: Whether an import has opened it.
+        is_shared: Whether a variable of a module holds it, so that tasks use it without a pool.
+        last_used: The real time of the latest request.
     """
 
     protocol: WireProtocol
@@ -126,6 +132,9 @@ class Link:
         self.sender: Sender | None = None
         self.activity = Activity.BUSY
         self.is_imported = not traffic.is_in_run
+        self.is_shared = False
+        self.last_used = time.monotonic()
+        self.client_port: int = client.getpeername()[1]
         self._watched: list[socket.socket] = []
 
     # For protocols
@@ -147,6 +156,7 @@ class Link:
         if not (data := self.client.recv(CHUNK_BYTES)):
             raise EOFError
         self.traffic.has_imported |= not self.traffic.is_in_run
+        self.last_used = time.monotonic()
         self.sender = self.traffic.find_sender(self)
         if self.sender is not None:
             self.sender.receive(self)
@@ -154,8 +164,11 @@ class Link:
 
     def send(self, data: bytes | bytearray) -> None:
         """Send bytes to the client."""
-        if self.sender is not None and self.sender.is_dead:
-            self.sender.refuse()
+        if self.sender is not None and self.sender.is_dead and not self.sender.refuse():
+            # An error would only make the task try again.
+            self._watched = [self.client]
+            self._idle(Activity.RECEIVING)
+            raise EOFError
         remaining = memoryview(bytes(data))
         while remaining:
             try:
@@ -186,6 +199,11 @@ class Link:
         It is impossible if the client blocks the simulator's own thread, as `setup` does.
         """
         return self.sender is not None and self.sender.wait(self, seconds)
+
+    def give_up(self, reason: str, hint: str) -> None:
+        """Report that the sender's step cannot be simulated, with a reason such as "it waits for a lock"."""
+        if self.sender is not None:
+            self.sender.give_up(reason, hint)
 
     def now(self) -> float:
         """Return the time on the clock of tasks, in seconds. It starts again in each run."""
@@ -236,3 +254,10 @@ def is_ready(sockets: Iterable[socket.socket], timeout_seconds: float | None = 0
     for candidate in sockets:
         poll.register(candidate, select.POLLOUT if to_send else select.POLLIN)
     return bool(poll.poll(None if timeout_seconds is None else timeout_seconds * 1000))
+
+
+def local_port(descriptor: int) -> int | None:
+    """Return the port from which a client's socket connects, or None if it has none."""
+    with socket.socket(fileno=os.dup(descriptor)) as duplicate:
+        address = duplicate.getsockname()
+    return address[1] if isinstance(address, tuple) else None
