@@ -14,8 +14,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from functools import cache
-from typing import Any
+from functools import cache, partial
+from typing import Any, Final
 
 import trio
 from trio._core import _run
@@ -23,17 +23,30 @@ from trio._core import _run
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.guards import in_step
 from graft.sim.full.sandbox import Sandbox
+from graft.sim.services.runs import ServiceRun, call_blocking
 from graft.worker.python.asyncio_loop import StepLoop
+
+
+MAX_QUIET_ITERATIONS: Final = 100  # without a response from a service, after which other tasks get a turn
+
+
+class _OrderedSelector(selectors.SelectSelector):
+    """A selector that reports sockets in the order of their registration, rather than of their descriptors."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        order = list(self.get_map())
+        return sorted(super().select(timeout), key=lambda event: order.index(event[0].fd))
 
 
 class VirtualLoop(StepLoop):
     """A loop that uses Trio's clock and the simulated threads."""
 
+    _selector: selectors.BaseSelector
     _ready: deque[asyncio.Handle]
     _scheduled: list[asyncio.TimerHandle]
 
     def __init__(self) -> None:
-        super().__init__(selectors.SelectSelector())
+        super().__init__(_OrderedSelector())
         self._idle = trio.lowlevel.ParkingLot()
         self._sandbox: Sandbox | None = None
 
@@ -43,13 +56,20 @@ class VirtualLoop(StepLoop):
             self._sandbox = sandbox
             self._ready.clear()
             self._scheduled.clear()
+        if ServiceRun.current is not None:
+            ServiceRun.current.wake_loop = self._wake_to_read
         return self
 
     def time(self) -> float:
         return trio.current_time()
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        return super().run_in_executor(None, func, *args)
+        return super().run_in_executor(None, call_blocking, func, *args)
+
+    def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+        if ServiceRun.current is not None and isinstance(task := getattr(callback, "__self__", None), asyncio.Task):
+            callback = partial(_step_task, ServiceRun.current, task, callback)
+        return super().call_soon(callback, *args, context=context)
 
     def _make_self_pipe(self) -> None:
         """Do nothing, because the loop never blocks in its selector."""
@@ -66,14 +86,32 @@ class VirtualLoop(StepLoop):
     async def wait_from_trio(self, future: Future[Any]) -> None:
         future.add_done_callback(lambda _: self._idle.unpark_all())  # another task may have to take over the timers
         while True:
-            self._run_iteration()
+            if ServiceRun.current is None:
+                self._run_iteration()
+            else:
+                self._run_until_idle(ServiceRun.current)
             if future.done():
                 return
-            if self._ready:
+            if self._ready or (ServiceRun.current is not None and self._selector.select(0)):
                 await trio.lowlevel.checkpoint()
             else:
                 with trio.move_on_at(self._scheduled[0].when() if self._scheduled else math.inf):
                     await self._idle.park()
+
+    def _wake_to_read(self) -> None:
+        if not self.is_running() and self._selector.select(0):
+            self._write_to_self()
+
+    def _run_until_idle(self, services: ServiceRun) -> None:
+        """Run without letting virtual time pass, so that a run does not depend on how many requests a driver needs."""
+        quiet = 0
+        while quiet < MAX_QUIET_ITERATIONS:
+            deliveries = services.deliveries
+            with services.sending(None):
+                self._run_iteration()
+            if not (self._ready or self._selector.select(0)):
+                return
+            quiet = quiet + 1 if services.deliveries == deliveries else 0
 
     def _run_iteration(self) -> None:
         assert self._sandbox is not None
@@ -88,6 +126,11 @@ class VirtualLoop(StepLoop):
                 "use its synchronous form, or `asyncio.to_thread`",
             )
             sandbox.violation = sandbox.violation or error
+
+
+def _step_task(services: ServiceRun, task: asyncio.Task[Any], step: Callable[..., Any], *args: Any) -> None:
+    with services.asyncio_step(task.get_coro()):
+        step(*args)
 
 
 @contextmanager

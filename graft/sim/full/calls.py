@@ -36,6 +36,9 @@ class Effect(NamedTuple):
     line: str
     modes: tuple[str, ...]
 
+    def describe_crash(self, mode: str) -> str:
+        return f"a crash{self.line}, {'before' if mode == CRASH else 'just after'} it {self.text}"
+
 
 @define(eq=False)
 class TaskCall:
@@ -55,7 +58,10 @@ class TaskCall:
         served: Its position in the recordings, which started at `served_before`.
         pause: Lets other tasks run for a number of seconds, and returns whether that was possible.
         on_strike: Called when its fault is injected.
-        on_effect: Called before each effect.
+        on_effect: Called before each effect, other than those that the proxy observes.
+        draw_pause: Returns the seconds for which other tasks should run before its next effect or request.
+        requests: The number of requests that it has sent to services.
+        refusals: The number of effects that it has attempted since its crash.
         connections: The database connections that it has used.
         locks: The descriptors that it has locked.
         open_files: The files that it has open for writing.
@@ -86,7 +92,9 @@ class TaskCall:
     locks: set[int] = Factory(set)
     open_files: set[str] = Factory(set)
     has_started_program: bool = False
-    _refusals: int = 0
+    draw_pause: Callable[[], float] = lambda: 0.0
+    requests: int = 0
+    refusals: int = 0
     _pending: str = ""  # the description of a crash at the next line
     _lock: threading.RLock = Factory(threading.RLock)
 
@@ -110,8 +118,8 @@ class TaskCall:
         if self._pending and not self.is_killed:
             self.crash(self._pending)
         if self.is_dead:
-            self._refusals += 1
-            if self._refusals > MAX_REFUSALS:  # a loop with a bare `except`
+            self.refusals += 1
+            if self.refusals > MAX_REFUSALS:  # a loop with a bare `except`
                 self.abandon()
             raise Killed
 
@@ -121,16 +129,20 @@ class TaskCall:
         self.on_effect()
         self.check_alive()
         frames = list(user_frames())
-        with self._lock:
-            self.effects.append(effect := Effect(text, _line_of(frames) or self.definition, (CRASH, *modes)))
-            mode, _, number = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
-            if number != str(len(self.effects)):
-                return ""
+        effect, mode = self.record(text, frames, *modes)
         if mode == CRASH:
-            self.crash(f"a crash{effect.line}, before it {text}")
+            self.crash(effect.describe_crash(mode))
         if mode == AFTER:
-            self._crash_at_next_line(frames, f"a crash{effect.line}, just after it {text}")
+            self._crash_at_next_line(frames, effect.describe_crash(mode))
         return mode if mode in modes else ""
+
+    def record(self, text: str, frames: list[FrameType], *modes: str) -> tuple[Effect, str]:
+        """Number an effect of the user's `frames`. Return it, and the mode of the fault that is due there, or ""."""
+        effect = Effect(text, _line_of(frames) or self.definition, (CRASH, *modes))
+        mode, _, number = ("", "", "") if self.fault is None else self.fault.operation.partition("@")
+        with self._lock:
+            self.effects.append(effect)
+            return effect, mode if number == str(len(self.effects)) else ""
 
     def strike(self, disturbance: str) -> None:
         self.disturbance = disturbance
@@ -169,7 +181,7 @@ class TaskCall:
         may_crash = node.effect != "once" or node.check is not None
         for number, effect in enumerate(self.effects, 1):
             site = f"{self.name}{effect.line} {effect.text.partition(' ')[0]}"
-            for mode in (*effect.modes, *[AFTER] * has_unseen_effects):
+            for mode in dict.fromkeys((*effect.modes, *[AFTER] * has_unseen_effects)):
                 fault = task_fault(self.path, f"{mode}@{number}")
                 if may_crash or fault.kind != task_fault(self.path, END).kind:
                     yield TaskPoint(fault, site)

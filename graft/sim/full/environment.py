@@ -21,6 +21,7 @@ from attrs import Factory, frozen
 from graft.errors import UsageError
 from graft.expressions.trees import walk
 from graft.ids import HOOK_MARK
+from graft.plan.actions import PythonAction
 from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_FAULTS
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
@@ -45,6 +46,8 @@ from graft.sim.full.task_threads import TaskThread
 from graft.sim.in_process.nondeterminism import ModuleState, imported_sources
 from graft.sim.patches import patched
 from graft.sim.rng import stream
+from graft.sim.services.proxy import start_proxy
+from graft.sim.services.runs import ServiceRun
 from graft.worker.assignment import Assignment
 
 DENIED_HINT: Final = (
@@ -96,6 +99,7 @@ class RunEnvironment:
         calls: The calls, in starting order.
         latest: The last call for each `TaskCall.key`.
         paused: The threads of the calls that are paused.
+        services: The run's use of PostgreSQL and Redis, if the flow declares any.
         finished: The final state of the run. Call `finish` first.
     """
 
@@ -118,6 +122,7 @@ class RunEnvironment:
         self.latest: dict[CallKey, TaskCall] = {}
         self.paused: list[TaskThread] = []
         self._refusals: dict[CallKey, Refusals] = {}
+        self.services = self._open_services()
         self._turns = {key: trio.Event() for key in self._script.calls}
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
@@ -130,6 +135,17 @@ class RunEnvironment:
         if iscoroutinefunction(function) or isasyncgenfunction(function):
             raise UsageError(f"`{target}` in [sim] is `async`", hint="define it with a plain `def`")
         return function
+
+    def _open_services(self) -> ServiceRun | None:
+        if (proxy := start_proxy()) is None:
+            return None
+        # What a module writes when it is imported belongs to every run, so it must not happen in the middle of one.
+        for name, step in self.world.scenario.planned.items() if not proxy.has_imported_tasks else ():
+            if isinstance(step.node.action, PythonAction) and self._simulation.is_real(name, step.node.kind):
+                with suppress(UsageError):  # the step reports it
+                    import_callable(step.node.action.target, self._base)
+        proxy.has_imported_tasks = True
+        return ServiceRun(proxy, self.world.cluster, self.sandbox, self.clock.now, self.paused)
 
     @cached_property
     def observer(self) -> EffectObserver:
@@ -173,7 +189,9 @@ class RunEnvironment:
         call.number, started_at = self._script.calls.get(call.key, (call.number, 0.0))
         self.clock.ahead_seconds += max(0.0, started_at - self.clock.now())
         call.started_at, call.on_strike = self.clock.now(), partial(self._struck, call)
-        call.on_effect = partial(self._before_effect, call, self._rng("pauses", path).choice)
+        if self.world.run_fault == OVERLAPPING_RUNS and not self._is_reference:
+            call.draw_pause = partial(self._rng("pauses", path).choice, OVERLAP_PAUSES)
+        call.on_effect = partial(self._before_effect, call)
         self.calls.append(call)
         self.latest[call.key] = call
         with unconfined():
@@ -184,6 +202,8 @@ class RunEnvironment:
     def enter(self, call: TaskCall, imported: ScratchView | None) -> Iterator[ScratchView]:
         """Confine the block and route its requests. The first call of a run also sets the environment up."""
         assignment, is_first = call.assignment, self.sandbox.view is None
+        if is_first and self.services is not None:
+            self._start_services(self.services)
         with self.sandbox.confine(assignment.path, assignment.base) as view:
             if is_first:
                 self.sandbox.observe = self._observe
@@ -211,6 +231,13 @@ class RunEnvironment:
                     Gap("real", call.name, f"`{call.name}` carried on after {refusal}", SERVICES_HINT)
                 )
 
+    def _start_services(self, services: ServiceRun) -> None:
+        try:
+            services.start()
+        except UsageError as error:
+            self.sandbox.violation = self.sandbox.violation or error
+            raise OperationBlocked(error.message) from error
+
     def _examine_imports(self, view: ScratchView, imported: ScratchView | None, path: str) -> None:
         with unconfined():
             if imported is not None:
@@ -219,6 +246,9 @@ class RunEnvironment:
             if database := find_open_database(self._real_files):
                 self.sandbox.block(path, f"could change the open file {database}", OPEN_HINT)
         modules = {module.__name__: module for module in project_modules(self._base)}
+        if self.services is not None:
+            with unconfined():
+                self.services.note_modules(modules.values())
         self._variables.add(modules if self._simulation.runs_all else {})  # otherwise that is left to `setup`
         self.sandbox.enter_context(
             patched([*imported_sources(modules.values()), *self.observer.library_replacements()])
@@ -230,8 +260,8 @@ class RunEnvironment:
         elif event in ("open", "sqlite3.connect") and self.router.is_in_app and not isinstance(args[0], int):
             self.router.app_files.add(self.observer.name(args[0]))
 
-    def _before_effect(self, call: TaskCall, choose: Callable[[Any], float]) -> None:
-        if self.world.run_fault == OVERLAPPING_RUNS and not self._is_reference and (seconds := choose(OVERLAP_PAUSES)):
+    def _before_effect(self, call: TaskCall) -> None:
+        if seconds := call.draw_pause():
             self.observer.stamp(self.clock.now())
             call.pause(seconds)
 
@@ -282,9 +312,11 @@ class RunEnvironment:
                         Finding("assertion", line, f"assertion failed at {line}: {error or frame.line}")
                     )
 
-    def restore_modules(self) -> None:
-        """Undo the run's changes to the project's modules, on which the next one must not depend."""
+    def restore(self) -> None:
+        """Undo the run's changes to the project's modules and to services, on which the next one must not depend."""
         self._variables.restore()
+        if self.services is not None:
+            self.services.finish()
 
     @contextmanager
     def _user_code(self, name: str) -> Iterator[None]:
@@ -326,6 +358,8 @@ class RunEnvironment:
                         state |= {part: table.records() for part, table in (read_tables(file, name) or {}).items()}
                     elif file.stat().st_size <= MAX_TEXT_BYTES:
                         state[name] = file.read_text()
+            if variable == "tables" and self.services is not None:
+                state |= {name: table.records() for name, table in self.services.tables().items()}
         return _plain(state)
 
     def _is_ignored(self, name: str) -> bool:
@@ -337,6 +371,7 @@ class RunEnvironment:
             return {}
         with self._user_code("snapshot"), unconfined():
             snapshot = snapshot_files(view, self._is_ignored) | self.router.snapshot()
+            snapshot |= {} if self.services is None else self.services.snapshot()
             snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
         if self._snapshot is not None:
             snapshot |= snapshot_value("snapshot", self._user_state(), depth=1)

@@ -71,21 +71,23 @@ def unguarded() -> Iterator[None]:
 
 def user_frames() -> Iterator[FrameType]:
     """Yield the calling frames of the user's code, from the innermost."""
-    for frame in _task_frames():
-        is_own = frame.f_globals.get("__name__", "").startswith(("graft.", "graft_dsl."))
-        if not is_own and not frame.f_code.co_filename.startswith((*LIBRARIES, "<")):
-            yield frame
+    yield from filter(is_user_frame, frames_of_task(sys._getframe(1)))
+
+
+def is_user_frame(frame: FrameType) -> bool:
+    is_own = frame.f_globals.get("__name__", "").startswith(("graft.", "graft_dsl."))
+    return not is_own and not frame.f_code.co_filename.startswith((*LIBRARIES, "<"))
 
 
 def is_library_import() -> bool:
     """Return whether an installed package is initializing, which may probe the system or write its own cache."""
-    modules = (frame.f_code for frame in _task_frames() if frame.f_code.co_name == "<module>")
+    frames = frames_of_task(sys._getframe(1))
+    modules = (frame.f_code for frame in frames if frame.f_code.co_name == "<module>")
     return next((code.co_filename.startswith(LIBRARIES) for code in modules), False)
 
 
-def _task_frames() -> Iterator[FrameType]:
-    """Yield the calling frames, up to the simulator's event loop."""
-    frame: FrameType | None = sys._getframe(2)
+def frames_of_task(frame: FrameType | None) -> Iterator[FrameType]:
+    """Yield a frame and its callers, up to the simulator's event loop."""
     while frame is not None and frame.f_globals.get("__name__") not in ("trio._core._run", "graft.sim.flow.world"):
         yield frame
         frame = frame.f_back

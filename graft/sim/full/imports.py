@@ -23,6 +23,7 @@ from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import ScratchView, create_view
 from graft.sim.full.supervisor import protected_process
 from graft.sim.patches import patched
+from graft.sim.services.proxy import start_proxy, stop_proxy
 from graft.sim.services.servers import provide_servers
 from graft.usercode import importer
 from graft.usercode.importer import TargetProblem, import_module, import_target
@@ -38,8 +39,12 @@ def confined_imports(*, owns_process: bool, services: Services = ()) -> Iterator
     with protected_process(may_confine=owns_process, servers=servers):
         if services:
             require_confinement()
-        with patched([(importer, "import_module", _import_to_compile)]):
-            yield
+        try:
+            start_proxy()
+            with patched([(importer, "import_module", _import_to_compile)]):
+                yield
+        finally:
+            stop_proxy()
 
 
 @contextmanager
@@ -48,6 +53,7 @@ def importing(target: str) -> Iterator[ScratchView | None]:
     if (root := scratch_root()) is None:
         yield None
         return
+    start_proxy()  # in a worker of `--jobs`
     # A relative entry would load modules from the view.
     sys.path[:] = [os.path.abspath(entry) if os.path.isdir(entry or ".") else entry for entry in sys.path]
     sandbox = Sandbox(partial(_view, root, os.getpid()))

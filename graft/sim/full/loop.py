@@ -36,6 +36,7 @@ from graft.sim.full.threads import MAX_START_US, SimulatedThreads
 from graft.sim.heap import MICRO, Heap
 from graft.sim.patches import patched
 from graft.sim.rng import SplitMix
+from graft.sim.services.runs import ServiceRun, call_blocking
 from graft.worker import heartbeat
 
 Task = trio.lowlevel.Task
@@ -92,6 +93,9 @@ class VirtualClock(trio.abc.Clock):
         shuffler.iterations = quiet = 0
         # Stop when a task is runnable, a suspended process resumes, or `run_sync_soon` was called.
         while not (runner.runq or shuffler.release() or runner.entry_queue.size()):
+            if (services := ServiceRun.current) is not None and services.needs_poll:
+                services.needs_poll = False
+                return 0
             event, due = heap.next_us, self._due(runner.deadlines.next_deadline())
             if event is not None and event <= due:
                 heap.now_us = max(heap.now_us, event)
@@ -200,7 +204,7 @@ def deterministic_trio(
     async def run_sync(*args: Any, **kwargs: Any) -> Any:
         if in_step.get():  # nor is the run idle while a task waits for a thread
             cluster.after(MAX_START_US, lambda: None)
-        return await threads.run_sync(*args, **kwargs)
+        return await threads.run_sync(call_blocking, *args, **kwargs)
 
     return patched(
         [

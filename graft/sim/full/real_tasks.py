@@ -36,6 +36,7 @@ from graft.sim.full.sandbox import unconfined
 from graft.sim.full.scratch import ScratchView
 from graft.sim.full.sources import Endless
 from graft.sim.full.task_threads import TaskThread
+from graft.sim.services.runs import call_blocking
 from graft.storage.blobs import BlobDirectory
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
@@ -78,6 +79,8 @@ async def run_step(
     call = await environment.start_call(attempt.assignment, member, is_host_alive)
     with environment.enter(call, imported) as view:
         _relocate(attempt, view)
+        if environment.services is not None:
+            await environment.services.adopt(call)
         if not isinstance(action, PythonAction):
             attempt.assignment = replace(attempt.assignment, base=view.locate(attempt.assignment.base))
             return await _observe(environment, call, partial(run_command, attempt, action, partial(_run_program, call)))
@@ -144,6 +147,8 @@ async def _observe(
         environment.sandbox.violation = environment.sandbox.violation or error
     if call.is_killed:
         del result, error  # their frames hold files and connections
+        if environment.services is not None:
+            environment.services.release(call)
         release(call)
         await trio.lowlevel.checkpoint()
         raise TaskCrashed
@@ -163,7 +168,7 @@ async def _run_program(  # noqa: ASYNC124 - the handler awaits it
     call.on_effect()
     call.has_started_program = True
     with unconfined():
-        status, output = _wait_for_program(call, command)
+        status, output = call_blocking(_wait_for_program, call, command)
     for stream, data in output.items():
         on_output(stream, data)
     return status

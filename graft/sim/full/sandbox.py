@@ -42,6 +42,7 @@ from graft.sim.full.http.messages import Sender
 from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
 from graft.sim.in_process.nondeterminism import TaskSources, task_sources
 from graft.sim.patches import Replacement, patched
+from graft.sim.services.proxy import is_proxy
 
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
@@ -125,6 +126,18 @@ def _bind(view: ScratchView, socket: Any, address: Any) -> str | None:
     return None if is_probe else f"listens on {_address(address)}"
 
 
+def _connect(view: ScratchView, socket: Any, address: Any) -> str | None:
+    if address is None:  # `sendmsg` on a connected socket
+        with suppress(OSError):
+            address = socket.getpeername()
+    return None if is_proxy(address) else f"connects to {_address(address)}"
+
+
+def _resolve(view: ScratchView, host: Any, port: Any, *_: Any) -> str | None:
+    name = os.fsdecode(host or "")
+    return None if str(port).isdecimal() and is_proxy((name, int(port))) else f"connects to {name}:{port}"
+
+
 def _address(address: Any) -> str:
     return f"{address[0]}:{address[1]}" if isinstance(address, tuple) and len(address) > 1 else str(address)
 
@@ -148,11 +161,9 @@ RULES: Final[dict[str, Callable[..., str | None]]] = {
     "sqlite3.connect": _connect_sqlite,
     "sqlite3.authorize": _authorize_sql,
     "socket.bind": _bind,
-    "socket.getaddrinfo": lambda view, host, port, *_: f"connects to {os.fsdecode(host or '')}:{port}",
-    **dict.fromkeys(
-        ("socket.connect", "socket.sendto", "socket.sendmsg"),
-        lambda view, socket, address: f"connects to {_address(address)}",
-    ),
+    "socket.getaddrinfo": _resolve,
+    **dict.fromkeys(("socket.connect", "socket.sendmsg"), _connect),
+    "socket.sendto": lambda view, socket, address: f"connects to {_address(address)}",
     **dict.fromkeys(
         ("socket.gethostbyname", "socket.gethostbyaddr", "socket.getnameinfo"),
         lambda view, host: f"resolves {_address(host)}",

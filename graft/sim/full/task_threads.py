@@ -19,6 +19,8 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.effects import holds_lock
 from graft.sim.full.sandbox import unconfined
+from graft.sim.services.runs import ServiceRun
+from graft.sim.services.senders import ThreadSender, start_tracing
 
 MAX_PAUSES: Final = 100  # of one call; each costs as much as a step
 CHECK_SECONDS: Final = 1.0  # in real time, between checks of whether a thread is blocked
@@ -27,12 +29,18 @@ MAX_BLOCKED_CHECKS: Final = 60
 
 
 class TaskThread:
-    """The thread of one call. `paused` is shared by all threads of a run."""
+    """The thread of one call. `paused` is shared by all threads of a run.
+
+    The proxy pauses it too, from the thread of the link on which the task awaits a response.
+    """
 
     def __init__(self, call: TaskCall, paused: list[TaskThread]) -> None:
         self._call, self._paused = call, paused
         self._turn, self._yielded = threading.Semaphore(0), threading.Semaphore(0)
         self._ident: int | None = None
+        self._services = ServiceRun.current
+        self._sender: ThreadSender | None = None
+        self.is_cancelled = False
         self._pauses_left, self._pause_seconds = MAX_PAUSES, 0.0
         self._result: outcome.Outcome[Any] | None = None
         call.pause, call.abandon = self._pause, self._abandon
@@ -41,39 +49,61 @@ class TaskThread:
         """Return the result of `function()`. If this is cancelled, the function runs to its end, as in a worker."""
         context = copy_context()
         with unconfined():
-            threading.Thread(target=context.run, args=[self._main, function], daemon=True).start()
+            thread = threading.Thread(target=context.run, args=[self._main, function], daemon=True)
+            thread.start()
+        self._ident = thread.ident
+        if self._services is not None:
+            self._sender = ThreadSender(self._services, self._call, self._ident, self)
         try:
             while not self._resume():  # noqa: ASYNC110 - the task asked for this pause
                 await trio.sleep(self._pause_seconds)
         except trio.Cancelled:
-            self._hurry()
+            self.is_cancelled = True
+            self.hurry()
             raise
         assert self._result is not None
         return self._result.unwrap()
 
     def _main(self, function: Callable[[], Any]) -> None:
-        self._ident = threading.get_ident()
         self._turn.acquire()
+        if self._services is not None:
+            start_tracing(self._call)
         self._result = outcome.capture(function)
         self._yielded.release()
 
     def _pause(self, seconds: float) -> bool:
-        if threading.get_ident() != self._ident or not self._pauses_left or holds_lock(self._call):
+        if threading.get_ident() != self._ident or not self.take_pause():
             return False
-        self._pauses_left, self._pause_seconds = self._pauses_left - 1, seconds
+        self.yield_turn(seconds)
+        return True
+
+    def take_pause(self) -> bool:
+        """Count a pause, and return whether it is allowed."""
+        if not self._pauses_left or holds_lock(self._call):
+            return False
+        self._pauses_left -= 1
+        return True
+
+    def yield_turn(self, seconds: float) -> None:
+        """Block the calling thread while the simulation runs for a virtual duration."""
+        self._pause_seconds = seconds
         self._paused.append(self)
         self._yielded.release()
         self._turn.acquire()
         self._paused.remove(self)
-        return True
+
+    def give_up_turn(self) -> None:
+        """Let the simulation continue as if the function had returned. It must never run again."""
+        self._result = outcome.Value(None)
+        self._yielded.release()
 
     def _abandon(self) -> None:
         if threading.get_ident() == self._ident:
-            self._result = outcome.Value(None)
-            self._yielded.release()
+            self.give_up_turn()
             threading.Event().wait()
 
-    def _hurry(self) -> None:
+    def hurry(self) -> None:
+        """Run the function to its end, unless it has to wait for a lock in a service."""
         self._pauses_left = 0
         self._resume()
 
@@ -81,15 +111,24 @@ class TaskThread:
         """Run the thread until it pauses, and return whether it has finished. Raises `NotSimulated`."""
         if self._result is not None:
             return True
+        if self._services is None or self._sender is None:
+            self._take_turn()
+        else:
+            self._sender.finished.clear()
+            with self._services.sending(self._sender):
+                self._take_turn()
+        return self._result is not None
+
+    def _take_turn(self) -> None:
         self._turn.release()
         checks, cpu_seconds = 0, time.process_time()
         while not self._yielded.acquire(timeout=CHECK_SECONDS):
             is_blocked = -cpu_seconds + (cpu_seconds := time.process_time()) < IDLE_CPU_SECONDS
+            is_blocked = is_blocked and not (self._services is not None and self._services.is_busy)
             checks = checks + 1 if is_blocked else 0
             if is_blocked and self._paused and not self._call.has_started_program:
-                self._paused[0]._hurry()  # it may hold a `threading.Lock`
+                self._paused[0].hurry()  # it may hold a `threading.Lock`
             elif checks == MAX_BLOCKED_CHECKS:
                 self._call.is_killed, self._pauses_left = True, 0
                 reason = f"it blocks for more than {MAX_BLOCKED_CHECKS * CHECK_SECONDS:g} s of real time"
                 raise NotSimulated(self._call.assignment.path, reason, "wait with `time.sleep`, which takes no time")
-        return self._result is not None

@@ -118,7 +118,7 @@ class TrioTier:
             try:
                 yield
             finally:
-                self._environment.restore_modules()
+                self._environment.restore()
         if self._script is None:
             _check_runnable(self._environment)
             if world.steps.functions is not None:

@@ -35,6 +35,7 @@ class Proxy(ExitStack):
         databases: The database behind each variable.
         addresses: The addresses on which it listens.
         error: The first unexpected error in one of its threads.
+        has_imported_tasks: Whether the modules of the flow's tasks were imported in this process.
     """
 
     def __init__(self, services: Services) -> None:
@@ -43,6 +44,7 @@ class Proxy(ExitStack):
         self.databases: dict[str, Database] = {}
         self.addresses: set[tuple[str, int]] = set()
         self.error: Exception | None = None
+        self.has_imported_tasks = False
         self._kinds = dict(services)
         self._listeners: dict[socket.socket, str] = {}
         with ExitStack() as stack:

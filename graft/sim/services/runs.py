@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from inspect import iscoroutinefunction
@@ -21,12 +21,13 @@ import trio
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.calls import TaskCall
-from graft.sim.full.sandbox import Sandbox, unconfined
+from graft.sim.full.sandbox import Sandbox
+from graft.sim.full.snapshots import Snapshot
 from graft.sim.full.tables import Table
 from graft.sim.heap import MICRO
 from graft.sim.services.links import Activity, Link, Sender, local_port
 from graft.sim.services.proxy import Proxy
-from graft.sim.services.senders import BlockingSender, CoroutineSender, start_tracing
+from graft.sim.services.senders import BlockingSender, CoroutineSender, Pausable, start_tracing
 
 T = TypeVar("T")
 
@@ -45,17 +46,16 @@ class ServiceRun(trio.abc.Instrument):
         deliveries: A count that grows whenever clients have been sent something.
         needs_poll: Whether a Trio task may have a response waiting, so that virtual time must not advance yet.
         wake_loop: Wakes the asyncio loop, if it has something to read.
-        hurry_paused: Lets a paused synchronous task continue, and returns whether there was one.
     """
 
     current: ClassVar[ServiceRun | None] = None
 
-    def __init__(self, proxy: Proxy, cluster: FlowCluster, sandbox: Sandbox, now: Callable[[], float]) -> None:
+    def __init__(self, proxy: Proxy, cluster: FlowCluster, sandbox: Sandbox, now: Callable[[], float], paused: Sequence[Pausable]) -> None:
         self.is_over = False
         self.deliveries = 0
         self.needs_poll = False
         self.wake_loop: Callable[[], None] = lambda: None
-        self.hurry_paused: Callable[[], bool] = lambda: False
+        self._paused = paused
         self._proxy = proxy
         self._traffic = proxy.traffic
         self._cluster = cluster
@@ -108,16 +108,20 @@ class ServiceRun(trio.abc.Instrument):
         with self._traffic.changed:
             for link in self._traffic.links:
                 link.sender = None
-            unused = [link for link in self._traffic.links if not link.is_imported and link not in self._used]
+            unused = [link for link in self._traffic.links if not (link.is_imported or link.is_shared or link in self._used)]
             for link in sorted(unused, key=lambda link: link.last_used)[:-MAX_UNUSED_LINKS]:
                 link.cut()
         self._proxy.settle()
 
-    def tables(self) -> dict[str, dict[str, Table]]:
-        """Return the committed tables of each variable."""
+    def tables(self) -> dict[str, Table]:
+        """Return the committed state, for invariants."""
         self._proxy.settle()
-        with unconfined():
-            return {variable: database.tables() for variable, database in self._proxy.databases.items()}
+        return {name: table for database in self._proxy.databases.values() for name, table in database.tables().items()}
+
+    def snapshot(self) -> Snapshot:
+        """Return the committed state, for comparison."""
+        self._proxy.settle()
+        return {name: part for database in self._proxy.databases.values() for name, part in database.snapshot().items()}
 
     def note_modules(self, modules: Iterable[ModuleType]) -> None:
         """Find the connections in the variables of modules, which all tasks share."""
@@ -131,6 +135,11 @@ class ServiceRun(trio.abc.Instrument):
                     self._shared[link] = value
 
     # Calls
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a server is working on a request."""
+        return any(link.activity is Activity.BUSY for link in list(self._traffic.links))
 
     async def adopt(self, call: TaskCall) -> None:
         """Attribute the requests of the current Trio task, and of the tasks that it starts, to a call."""
@@ -242,11 +251,14 @@ class ServiceRun(trio.abc.Instrument):
 
     def hurry(self, link: Link) -> bool:
         """Run a paused task while a link blocks the simulator. Return whether there was one."""
+        if not self._paused:
+            return False
         link.become(Activity.PARKED)
         try:
-            return self.hurry_paused()
+            self._paused[0].hurry()
         finally:
             link.become(Activity.BUSY)
+        return True
 
     def reject(self, call: TaskCall, reason: str, hint: str) -> None:
         """Stop a call that cannot be simulated."""

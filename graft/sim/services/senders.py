@@ -112,11 +112,13 @@ class Pausable(Protocol):
 
     is_cancelled: bool
 
-    def may_pause(self) -> bool: ...
+    def take_pause(self) -> bool: ...
 
     def yield_turn(self, seconds: float) -> None: ...
 
     def give_up_turn(self) -> None: ...
+
+    def hurry(self) -> None: ...
 
 
 class ThreadSender(BlockingSender):
@@ -131,7 +133,6 @@ class ThreadSender(BlockingSender):
             return False
         link.become(Activity.PARKED)
         self._thread.yield_turn(seconds)
-        self.finished.clear()
         link.become(Activity.BUSY)
         return True
 
@@ -141,7 +142,7 @@ class ThreadSender(BlockingSender):
 
     def _pause(self, link: Link, seconds: float) -> None:
         # The driver holds a lock on the connection, for which another task would wait in real time.
-        if not link.is_shared and self._thread.may_pause():
+        if not link.is_shared and self._thread.take_pause():
             self.wait(link, seconds)
 
     def _abandon(self) -> None:

@@ -11,14 +11,18 @@ The package of each kind of service has two modules, which are imported only if 
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
+from typing import Final
 
 from graft.plan.sim_settings import Services
 from graft.sim.services.state import Database
+
+_SERVICES: Final = "_GRAFT_SIM_SERVICES"
 
 
 @contextmanager
@@ -35,7 +39,13 @@ def provide_servers(services: Services, root: str | Path) -> Iterator[None]:
             stack.enter_context(replaced_variable(_server_variable(kind), server))
         for variable, _ in services:
             stack.enter_context(replaced_variable(variable, None))
+        stack.enter_context(replaced_variable(_SERVICES, json.dumps(services)))
         yield
+
+
+def provided_services() -> Services:
+    """Return the services whose servers this process, or one that started it, provides."""
+    return tuple((variable, kind) for variable, kind in json.loads(os.environ.get(_SERVICES, "[]")))
 
 
 def open_database(variable: str, kind: str) -> Database:
