@@ -26,7 +26,6 @@ from graft.sim.full.sandbox import Sandbox
 from graft.sim.services.runs import ServiceRun, call_blocking
 from graft.worker.python.asyncio_loop import StepLoop
 
-
 MAX_QUIET_ITERATIONS: Final = 100  # without a response from a service, after which other tasks get a turn
 
 

@@ -138,6 +138,11 @@ def _text_contents(text: str, name: str) -> Contents:
     return Contents.of("line", map(repr, text.splitlines()), name)
 
 
+def snapshot_tables(tables: Mapping[str, Table], source: str) -> Snapshot:
+    """Capture the tables of a database that is not a file. `source` names it, as its effects do."""
+    return {name: Contents.of("row", _rows(table, tables), source) for name, table in tables.items()}
+
+
 def _rows(table: Table, tables: Mapping[str, Table]) -> Iterator[str]:
     """Yield the rows without generated ids. A foreign key that holds one is replaced by the row that it refers to."""
     parents = {

@@ -50,7 +50,9 @@ class ServiceRun(trio.abc.Instrument):
 
     current: ClassVar[ServiceRun | None] = None
 
-    def __init__(self, proxy: Proxy, cluster: FlowCluster, sandbox: Sandbox, now: Callable[[], float], paused: Sequence[Pausable]) -> None:
+    def __init__(
+        self, proxy: Proxy, cluster: FlowCluster, sandbox: Sandbox, now: Callable[[], float], paused: Sequence[Pausable]
+    ) -> None:
         self.is_over = False
         self.deliveries = 0
         self.needs_poll = False
@@ -108,7 +110,9 @@ class ServiceRun(trio.abc.Instrument):
         with self._traffic.changed:
             for link in self._traffic.links:
                 link.sender = None
-            unused = [link for link in self._traffic.links if not (link.is_imported or link.is_shared or link in self._used)]
+            unused = [
+                link for link in self._traffic.links if not (link.is_imported or link.is_shared or link in self._used)
+            ]
             for link in sorted(unused, key=lambda link: link.last_used)[:-MAX_UNUSED_LINKS]:
                 link.cut()
         self._proxy.settle()

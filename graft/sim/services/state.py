@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from graft.sim.full.snapshots import Snapshot
 from graft.sim.full.tables import Table
 
 Address = tuple[str, int] | str
@@ -28,6 +29,9 @@ class Database(Protocol):
 
     def tables(self) -> dict[str, Table]:
         """Return the committed state, by names such as `DATABASE_URL:orders`."""
+
+    def snapshot(self) -> Snapshot:
+        """Return the committed state that runs are compared by, under the same names."""
 
     def close(self) -> None:
         """Disconnect. The data is removed with the server."""

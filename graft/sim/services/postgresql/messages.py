@@ -68,6 +68,10 @@ class Message(NamedTuple):
         return [*self.body.split(b"\0", count), *[b""] * count][:count]
 
     @property
+    def is_challenge(self) -> bool:
+        return self.kind == AUTHENTICATION and int.from_bytes(self.body[:4]) not in SILENT_AUTHENTICATION
+
+    @property
     def sqlstate(self) -> str:
         return next((field[1:].decode() for field in self.body.split(b"\0") if field.startswith(b"C")), "")
 

@@ -137,10 +137,9 @@ class PostgresqlProtocol:
                 self.backend.key = key
                 self._respond()
                 return response.kind == messages.READY
-            elif response.kind == messages.AUTHENTICATION:
-                if int.from_bytes(response.body[:4]) not in messages.SILENT_AUTHENTICATION:
-                    self._respond()
-                    self.backend.send([self._receive()])
+            elif response.is_challenge:
+                self._respond()
+                self.backend.send([self._receive()])
 
     def _cancel(self, request: Message) -> None:
         for target in self._peers():
@@ -238,9 +237,9 @@ class PostgresqlProtocol:
         if verdict is not Verdict.PROCEED and not self._has_failed:
             self._output.append(CRASHED)
         # The server commits before it reports that the last statement is complete.
-        if any(message.kind == messages.ERROR for message in self._output[start:]):
-            if start and self._output[start - 1].kind == messages.COMMAND_COMPLETE:
-                del self._output[start - 1]
+        has_error = any(message.kind == messages.ERROR for message in self._output[start:])
+        if has_error and start and self._output[start - 1].kind == messages.COMMAND_COMPLETE:
+            del self._output[start - 1]
 
     # Statements
 

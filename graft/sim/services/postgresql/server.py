@@ -57,6 +57,7 @@ SETTINGS: Final = {
     "max_connections": "500",  # for the pools of all `--jobs`
     "shared_buffers": "64MB",
     "autovacuum": "off",  # it would change query plans, and so the order of rows, at arbitrary times
+    "deadlock_timeout": "1h",  # the proxy detects deadlocks instead, at the same point in every replay
     "jit": "off",
     "max_parallel_workers": "0",
     "timezone": "UTC",

@@ -10,6 +10,7 @@ import msgspec
 
 from graft.errors import UsageError
 from graft.sim.full import protection
+from graft.sim.full.snapshots import Snapshot, snapshot_tables
 from graft.sim.full.tables import Table
 from graft.sim.services.postgresql.connections import Server, explained, quote
 from graft.sim.services.postgresql.schema import USER_RELATION, Checkpoint
@@ -120,6 +121,17 @@ class PostgresqlDatabase:
             self._checkpoint.restore(self._connection, self._variable)
             if self._resets % VACUUM_INTERVAL == 0:
                 self._connection.execute(_VACUUM)
+
+    def lock_waits(self) -> dict[int, list[int]]:
+        """Return the sessions that wait for a lock, and those that block each, by process id."""
+        query = "select pid, pg_blocking_pids(pid) from pg_locks where not granted"
+        return {pid: blockers for pid, blockers in self._connection.execute(query) if blockers}
+
+    def cancel_statement(self, pid: int) -> None:
+        self._connection.execute("select pg_cancel_backend(%s)", [pid])
+
+    def snapshot(self) -> Snapshot:
+        return snapshot_tables(self.tables(), self._variable)
 
     def tables(self) -> dict[str, Table]:
         """Return the committed rows. Their values are JSON, in which a timestamp is a string in ISO format."""

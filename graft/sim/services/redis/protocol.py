@@ -189,3 +189,7 @@ class RedisProtocol:
             self._database.scripts[hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()] = source
         elif name == "SCRIPT FLUSH":
             self._database.scripts.clear()
+
+
+def open_protocol(link: Link, database: RedisDatabase) -> RedisProtocol:
+    return RedisProtocol(link, database)
