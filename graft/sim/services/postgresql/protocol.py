@@ -195,11 +195,17 @@ class PostgresqlProtocol:
     def _sync(self, request: Message) -> None:
         self._exchange()
         verdict = self._before_commit(is_simple=False) if self._is_implicit else Verdict.PROCEED
+        end = len(self._output)
         if verdict is Verdict.CRASH_BEFORE:
-            self._fail(CRASHED)
+            self._exchange(SYNTAX_ERROR)
         self._exchange(request)
-        if verdict is Verdict.CRASH_AFTER and not self._has_failed:
-            self._output.append(CRASHED)
+        if verdict is not Verdict.PROCEED:
+            # An error in response to Sync would leave psycopg's pipeline unusable, so the last statement gets it. If
+            # the client has already seen that succeed, the task is stopped at its next line.
+            del self._output[end:]
+            kinds = [message.kind for message in self._output]
+            if messages.COMMAND_COMPLETE in kinds:
+                self._output[len(kinds) - 1 - kinds[::-1].index(messages.COMMAND_COMPLETE) :] = [CRASHED]
         self._finish_query()
 
     def _finish_query(self) -> None:
