@@ -31,7 +31,6 @@ from graft.platform import LINUX
 from graft.platform.process_tree import signal_on_parent_death
 from graft.platform.processes import signal_name
 from graft.sim.full.imports import confined_imports
-from graft.testing.monkeypatches import Monkeypatches
 
 T = TypeVar("T")
 
@@ -66,11 +65,10 @@ def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., 
     processes must be picklable. The subprocess has servers for `services`.
 
     Raises:
-        UsageError: If the subprocess exits, or imports a module that is monkeypatched here.
+        UsageError: If the subprocess exits unexpectedly, or its servers cannot start.
     """
-    patches = Monkeypatches.find()
     with _start_subprocess() as (process, connection):
-        message = _exchange(process, connection, (function, len(callbacks), services, patches))
+        message = _exchange(process, connection, (function, len(callbacks), services))
         while isinstance(message, _Callback):
             message = _exchange(process, connection, callbacks[message.index](*message.arguments))
     if isinstance(message, _Raised):
@@ -145,17 +143,16 @@ def serve(descriptor: int, parent: int) -> None:
         signal_on_parent_death(signal.SIGHUP, parent)
     # These exceptions mean that the test process no longer waits for a result.
     with Connection(descriptor) as connection, suppress(KeyboardInterrupt, EOFError, ConnectionError):
-        function, count, services, patches = connection.recv()
-        callbacks = [partial(_call_back, connection, patches, index) for index in range(count)]
+        function, count, services = connection.recv()
+        callbacks = [partial(_call_back, connection, index) for index in range(count)]
         try:
             with confined_imports(owns_process=True, services=services):
-                connection.send(_outcome(partial(function, *callbacks), patches))
+                connection.send(_outcome(partial(function, *callbacks)))
         except GraftError as error:
             connection.send(_Raised(error))
 
 
-def _call_back(connection: Connection, patches: Monkeypatches, index: int, *arguments: Any) -> Any:
-    patches.refuse_ignored()
+def _call_back(connection: Connection, index: int, *arguments: Any) -> Any:
     try:
         connection.send(_Callback(index, arguments))
         return connection.recv()
@@ -163,12 +160,9 @@ def _call_back(connection: Connection, patches: Monkeypatches, index: int, *argu
         raise KeyboardInterrupt from None
 
 
-def _outcome(call: Callable[[], object], patches: Monkeypatches) -> _Returned | _Raised:
+def _outcome(call: Callable[[], object]) -> _Returned | _Raised:
     try:
-        try:
-            return _Returned(call())
-        finally:
-            patches.refuse_ignored()  # An ignored patch may also be the cause of a failure.
+        return _Returned(call())
     except Exception as error:
         return _Raised(_portable(error))
 

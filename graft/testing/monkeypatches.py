@@ -13,8 +13,9 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from inspect import getattr_static
+from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
@@ -56,11 +57,11 @@ class Monkeypatches:
         """Return the patches that are active in this process."""
         return cls(_recorded_names(), {_location(module): _definitions(module) for module in _project_modules()})
 
-    def refuse_ignored(self) -> None:
-        """Raise `UsageError` if this process has imported a module that the test process has patched."""
-        if len(sys.modules) == self._checked_modules:
+    def refuse_ignored(self, files: Sequence[Path] = ()) -> None:
+        """Raise `UsageError` if the test process has patched one of `files`, or a module that this process has."""
+        if (count := len(sys.modules) + len(files)) == self._checked_modules:
             return
-        imported = {*sys.modules, *map(_location, _modules())}
+        imported = {*sys.modules, *map(_location, _modules()), *map(str, files)}
         ignored = {name for location in imported for name in self.recorded.get(location, ())}
         if ignored:  # A module that starts a patch when it is imported has done so here too.
             ignored.difference_update(*_recorded_names().values())
@@ -72,7 +73,7 @@ class Monkeypatches:
         if ignored:
             names = join_names(sorted(ignored))
             raise UsageError(f"the simulation cannot see the test's patch of {names}", hint=HINT)
-        self._checked_modules = len(sys.modules)
+        self._checked_modules = count
 
 
 def _recorded_names() -> dict[str, set[str]]:

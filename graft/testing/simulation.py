@@ -32,6 +32,7 @@ from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
 from graft.testing.exposures import report_exposure
+from graft.testing.monkeypatches import Monkeypatches
 
 if TYPE_CHECKING:
     from graft.app.simulation.advice import FlowDecl
@@ -62,12 +63,13 @@ class TestedFlow:
         unattended: bool = False,
         mocks: str | Path | None = None,
         real: bool = False,
+        imported: list[Path] | None = None,
     ) -> TestedFlow:
-        """Compile and prepare a flow. Raises `InvalidFlow` or `UsageError`."""
+        """Compile and prepare a flow. `imported` is as in `compile_flow`. Raises `InvalidFlow` or `UsageError`."""
         faults = faults.split(",") if isinstance(faults, str) else faults
         if real:
             require_confinement()
-        compiled = compile_flow(str(flow), allow_outside=True)
+        compiled = compile_flow(str(flow), allow_outside=True, imported=imported)
         simulation = compiled.simulation.with_overrides(members, faults, unattended=unattended)
         if mocks is not None:
             simulation = apply_mocks(compiled.plan, simulation, load_mocks(mocks))
@@ -108,6 +110,7 @@ class TestedFlow:
         return command if self.mocks is None else f"{command} --mocks {shlex.quote(str(self.mocks))}"
 
 
+Check = Callable[[FlowResult, str], Finding | None]
 Test = Callable[..., None]
 RUN: Final = "run"
 """The name of the test parameter that receives the result."""
@@ -204,7 +207,8 @@ class simulate:
         # With services, modules must be imported anew: those of this process may have connected to real databases.
         services = () if self.tier == CORE else declared_services(sweep.flow)
         if services or (self.real and os.environ.get(SWITCH) != "0"):
-            return call_confined(sweep.run, [next_seed, check, report_exposure], services)
+            run = partial(sweep.run_without, Monkeypatches.find())
+            return call_confined(run, [next_seed, check, report_exposure], services)
         return sweep.run(next_seed, check, report_exposure)
 
     def _seeds(self) -> Iterator[int]:
@@ -230,18 +234,36 @@ class _Sweep:
     strict: bool
     real: bool
 
+    def run_without(
+        self, patches: Monkeypatches, next_seed: Callable[[], int | None], check: Check, report: Callable[[str], None]
+    ) -> FlowSweep:
+        """Run the sweep in a process that lacks the test's patches. Raises `UsageError` once one of them matters."""
+        imported: list[Path] = []
+
+        def check_unpatched(result: FlowResult, command: str) -> Finding | None:
+            patches.refuse_ignored(imported)
+            return check(result, command)
+
+        patches.refuse_ignored()
+        try:
+            return self.run(next_seed, check_unpatched, report, imported)
+        finally:
+            patches.refuse_ignored(imported)  # An ignored patch may also be the cause of a failure.
+
     def run(
         self,
         next_seed: Callable[[], int | None],
-        check: Callable[[FlowResult, str], Finding | None],
+        check: Check,
         report: Callable[[str], None],
+        imported: list[Path] | None = None,
     ) -> FlowSweep:
-        """Run the sweep. The arguments always run in the test process.
+        """Run the sweep. The callbacks always run in the test process.
 
         Args:
             next_seed: Returns the next seed, or None after the last.
             check: Applies the test's claim to a result, given the command that reproduces it.
             report: Receives the notice about exposed data, if there is one.
+            imported: Receives the project's files that the compiler imports, which it does in a fork.
         """
         try:
             tested = TestedFlow.of(
@@ -252,6 +274,7 @@ class _Sweep:
                 unattended=self.unattended,
                 mocks=self.mocks,
                 real=self.real,
+                imported=imported,
             )
             with closing(tested.simulator):
                 if notice := tested.exposure():
@@ -260,9 +283,7 @@ class _Sweep:
         finally:
             shared_view.discard()
 
-    def _simulate(
-        self, tested: TestedFlow, seeds: Iterable[int], check: Callable[[FlowResult, str], Finding | None]
-    ) -> FlowSweep:
+    def _simulate(self, tested: TestedFlow, seeds: Iterable[int], check: Check) -> FlowSweep:
         sweep = FlowSweep()
         command = partial(tested.replay_command, explore=self.explore)
 

@@ -55,7 +55,8 @@ def project(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     monkeypatch.syspath_prepend(tmp_path / "project")
     yield
-    sys.modules.pop("confined_shop", None)
+    for name in ("confined_shop", "confined_graph"):
+        sys.modules.pop(name, None)
 
 
 def write_flow(body, sim=""):
@@ -101,6 +102,7 @@ def test_tasks_are_confined_in_a_subprocess_that_sees_the_surroundings_of_the_te
     outside.mkdir()  # The test process is not confined.
 
 
+@pytest.mark.slow
 def test_a_rejected_result_is_shrunk_with_the_claim():
     results = []
 
@@ -220,11 +222,25 @@ def test_a_test_module_can_be_the_flow_file_and_the_summary_names_unconfined_flo
 # Monkeypatches
 
 
+@pytest.mark.slow
 def test_an_ignored_patch_is_refused_before_the_claim_runs(monkeypatch):
     flow = write_flow("return send()")
     monkeypatch.setattr(import_shop(), "send", lambda: "fake")
     with pytest.raises(UsageError, match=r"(?s)patch of confined_shop\.send\n.*\[sim\] setup"):
         simulate(flow, real=True).play(pytest.fail)
+
+
+@pytest.mark.release
+def test_a_patch_of_a_module_that_only_the_compiler_imports_is_refused(monkeypatch):
+    write_flow("pass")
+    Path("confined_graph.py").write_text(
+        "from graft import flow, task\nimport confined_shop\nSTEPS = 1\nload = task(confined_shop.load)\n"
+        "@flow\ndef graph():\n    for _ in range(STEPS): load()"
+    )
+    importlib.invalidate_caches()
+    monkeypatch.setattr(importlib.import_module("confined_graph"), "STEPS", 2)
+    with pytest.raises(UsageError, match=r"patch of confined_graph\.STEPS"):
+        simulate("confined_graph.py", real=True, seeds=1).play()
 
 
 @pytest.mark.release
