@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import os
 import resource
 import subprocess
 import sys
@@ -86,10 +85,7 @@ def crash_point_seconds() -> float:
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "flow.py").write_text(PANDAS)
         command = [sys.executable, "-m", "graft", "sim", "flow.py", "--real", "--json", "--seeds", "80"]
-        variables = os.environ | {"GRAFT_SIM_CONFINE": "partial"}
-        summary = json.loads(
-            subprocess.check_output([*command, "--faults", "task_crash"], cwd=directory, env=variables)
-        )
+        summary = json.loads(subprocess.check_output([*command, "--faults", "task_crash"], cwd=directory))
     assert summary["faults"]["task_crash"] == 60, summary
     return float(summary["seconds"] / 60)
 
