@@ -279,7 +279,7 @@ def test_a_command_cannot_leave_the_sandbox(project, tmp_path_factory):
         code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds", "1", "--json", cwd=directory)
         assert bystander.poll() is None
         assert not select.select([server, local], [], [], 0)[0]
-    assert code == 0, errors
+    assert code == 1, errors  # because no step could run
     gaps = {gap["subject"]: gap["text"] for gap in json.loads(output)["coverage"]["gaps"]}
     assert all(
         re.search("was mocked: .*(Permission denied|not permitted|sandbox blocked)", gaps[name]) for name in commands
