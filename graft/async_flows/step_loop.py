@@ -128,6 +128,9 @@ class StepLoop(FlowLoop):
         # The number of calls that the function has started, including timers.
         self.call_count = 0
 
+        # Called whenever a step is awaited, even if it never starts. Only a simulation sets it.
+        self.on_await: Callable[[StepCall | Sleep], None] | None = None
+
         self._nursery_numbers = count(1)
 
         # The timers that were set since the loop was last idle. Most are cancelled before that, and are never calls.

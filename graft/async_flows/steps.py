@@ -164,6 +164,8 @@ def _store_arguments(loop: StepLoop, call: StepCall, arguments: dict[str, Any]) 
 async def await_call(loop: StepLoop, call: StepCall | Sleep) -> object:
     """Start a call, block until its `finish` event is delivered, and return its result or raise its exception."""
     _, task = current_task(call.spec.name)
+    if loop.on_await is not None:
+        loop.on_await(call)
     await _raise_if_cancelled(loop, task)
 
     requests = _CancelRequests(loop, task, call)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
@@ -16,7 +17,7 @@ from attrs import evolve
 from graft.errors import UsageError
 from graft.plan.sim_settings import INVARIANT_KINDS, SLOW
 from graft.sim.flow.advice import Advice
-from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advice
+from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advice, review_advice
 from graft.sim.flow.coverage import CoverageReport
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
@@ -63,14 +64,39 @@ if TYPE_CHECKING:
     from graft_dsl.declarations import FlowDecl as FlowDecl  # for `graft.testing`
     from graft_dsl.diagnostics import SourceLocation
 
-SETTINGS: Final = {"repeated": "effect", "once": "retry", "left_behind": "undo", "cut_short": "retry"}
+SETTINGS: Final = {
+    "repeated": "effect",
+    "once": "retry",
+    "left_behind": "undo",
+    "not_undone": "undo",
+    "cut_short": "retry",
+}
 """The setting to change for each built-in invariant whose subject is a step."""
 
 
 def advise(flow: FlowDecl, simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:
     """Return the ranked advice for a sweep, with the lines to change."""
+    return _located(flow, rank_advice(simulator, sweep, rerun))
+
+
+def advise_on_run(flow: FlowDecl, simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> list[Advice]:
+    """Return the advice that a sweep of a single run reproduces."""
+    warnings = []
+    if any(symptom.kind == "expired" for symptom in sweep.symptoms):
+        warnings = [entry for entry in rank_advice(simulator, sweep, rerun) if entry.is_warning and entry.command]
+    ranked = enumerate([*warnings, *review_advice(simulator, sweep, rerun)], 1)
+    return _located(flow, [evolve(advice, rank=rank) for rank, advice in ranked])
+
+
+def _located(flow: FlowDecl, ranked: list[Advice]) -> list[Advice]:
     located = []
-    for advice in rank_advice(simulator, sweep, rerun):
+    for advice in ranked:
+        if advice.file:  # It is the line of a call in an async flow.
+            is_own_file = PurePath(flow.source.name).name == advice.file
+            file = flow.source.name if is_own_file else advice.file
+            text = "".join(flow.source.text.splitlines()[advice.line - 1 : advice.line]) if is_own_file else ""
+            located.append(evolve(advice, fix=hint_for_file(advice.fix, ".py"), file=file, source_line=text))
+            continue
         source = _locate(flow, advice.step, advice.key)
         fix = hint_for_file(advice.fix, source.file)
         located.append(evolve(advice, fix=fix, file=source.file, line=source.line, source_line=source.source_line))

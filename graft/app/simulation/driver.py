@@ -23,7 +23,7 @@ from graft.api import exit_codes
 from graft.app.files import read_text, replace_file
 from graft.app.flows.flow_environments import is_command_line, restart_command
 from graft.app.flows.loading import ALLOW_OUTSIDE, compile_flow
-from graft.app.simulation.advice import advise, explain_coverage, explain_errors, explain_finding
+from graft.app.simulation.advice import advise, advise_on_run, explain_coverage, explain_errors, explain_finding
 from graft.app.simulation.declarations import check_services, declared_services, declares_real_tasks
 from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import RecordedMocks, apply_mocks
@@ -119,7 +119,7 @@ class TierRuns:
     simulator: FlowSimulator
     compiled: Compiled
     sweep: FlowSweep = Factory(FlowSweep)
-    run_warnings: list[Advice] = Factory(list)  # those that a single run reproduces
+    run_warnings: list[Advice] = Factory(list)  # the warnings and tips that a single run reproduces
 
     @classmethod
     def of(cls, compiled: Compiled, options: SimulationOptions) -> TierRuns:
@@ -265,15 +265,15 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
 
 def _report_run(flow: str, tier: TierRuns, result: FlowResult, findings: Sequence[Finding], reporter: Reporter) -> int:
     tier.sweep.add(result)
-    if any(symptom.kind == "expired" for symptom in result.symptoms):
-        advice = advise(tier.compiled.declared, tier.simulator, tier.sweep, partial(tier.options.rerun_command, flow))
-        tier.run_warnings.extend(entry for entry in advice if entry.is_warning and entry.command)
+    rerun = partial(tier.options.rerun_command, flow)
+    tier.run_warnings.extend(advise_on_run(tier.compiled.declared, tier.simulator, tier.sweep, rerun))
     for finding in findings:
         reporter.counterexample(tier, tier.explain(finding, result), result, 1, 1)
     if not findings:
         reporter.passed(tier, result)
     reporter.finished(tier, None)
-    fails_strict = tier.options.strict and (tier.run_warnings or tier.simulator.coverage_report(tier.sweep).gaps)
+    has_warning = any(entry.is_warning for entry in tier.run_warnings)
+    fails_strict = tier.options.strict and (has_warning or tier.simulator.coverage_report(tier.sweep).gaps)
     is_untested = tier.simulator.untested_code(tier.sweep)
     return exit_codes.FAILED if findings or is_untested or fails_strict else exit_codes.SUCCEEDED
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -24,6 +25,8 @@ from graft.sim.flow.approval_gates import may_write
 from graft.sim.flow.cluster import bootstrap_cluster
 from graft.sim.flow.interfaces import FlowMember
 from graft.sim.flow.invariants import PlannedStep
+from graft.sim.flow.review.records import Leftover, Remark, Tip
+from graft.sim.flow.review.tips import one_path_tips
 from graft.sim.flow.steps import step_name
 from graft.sim.flow.sweep import FlowSimulator, FlowSweep
 from graft.sim.flow.world import FlowResult, FlowTrial, FlowWorld, Scenario, quiet_members
@@ -229,6 +232,7 @@ def rank_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand)
     """Return advice in order of harm, and within a rule by the number of affected runs."""
     scenario, ranked = simulator.scenario, list(_unapproved(simulator, sweep, rerun))
     ranked += ignored_waits(scenario.planned)
+    ranked += review_advice(simulator, sweep, rerun)
     for suggestions in (
         *(_observed(simulator, sweep, rerun, kind) for kind in _OBSERVED),
         _missing_retries(scenario, sweep),
@@ -278,6 +282,44 @@ def _shrink(simulator: FlowSimulator, trial: FlowTrial, symptom: Symptom) -> Flo
     shrinker = Shrinker(simulator.replay(trial), simulator.replay, lambda run: symptom in run.symptoms)
     shrinker.remove_faults(lambda best: best.struck, lambda best, names: evolve(best.trial, only=frozenset(names)))
     return shrinker.best
+
+
+def review_advice(simulator: FlowSimulator, sweep: FlowSweep, rerun: RerunCommand) -> Iterator[Advice]:
+    """Yield the tips about compensations, messages and the order of steps."""
+    for remark, tip in _chosen_tips(simulator, sweep):
+        trial = sweep.first_remarked[remark]
+        shrinker = Shrinker(simulator.replay(trial), simulator.replay, partial(_has_remark, remark))
+        shrinker.remove_faults(lambda best: best.struck, lambda best, names: evolve(best.trial, only=frozenset(names)))
+        file, _, line = tip.location.rpartition(":")
+        runs = sweep.remarks[remark]
+        command = rerun(shrinker.best)
+        yield Advice(tip.rule, tip.step, tip.message, tip.fix, runs, command=command, file=file, line=int(line or 0))
+
+
+def _has_remark(remark: Remark, result: FlowResult) -> bool:
+    return remark in result.remarks
+
+
+def _chosen_tips(simulator: FlowSimulator, sweep: FlowSweep) -> Iterator[tuple[Remark, Tip]]:
+    """Yield a few tips of each rule, with the remarks behind them. Those of the simplest trials come first."""
+
+    def complexity(remark: Remark) -> tuple[bool, int]:
+        trial = sweep.first_remarked[remark]
+        return trial.only is None, len(trial.faults)
+
+    remarks = sorted(sweep.remarks, key=complexity)
+    if leftovers := [remark for remark in remarks if isinstance(remark, Leftover)]:
+        # These runs do not depend on the sweep, so the rerun of a single trial leads to the same tip.
+        known = [remark for run in simulator.failed_runs for remark in run.remarks]
+        yield from islice(one_path_tips(leftovers, [*known, *remarks], simulator.baseline.remarks), MAX_SUGGESTIONS)
+    by_rule: dict[str, dict[str, Tip]] = {}
+    for remark in remarks:
+        if isinstance(remark, Tip):
+            by_rule.setdefault(remark.rule, {}).setdefault(remark.step, remark)
+    for rule, tips in sorted(by_rule.items()):
+        # One race shows in each of the steps that take part in it.
+        for tip in islice(tips.values(), 1 if rule == "interleaving" else MAX_SUGGESTIONS):
+            yield tip, tip
 
 
 _OBSERVED: Final = {

@@ -78,6 +78,8 @@ class RunProfile:
         jobs: The paths of the steps that ran on an external executor.
         task_points: The ways to disturb its real tasks, if it had no such fault itself.
         targets: The ways to cancel it, and to let one of its steps fail after its effect.
+        timings: The ways to vary the timing of its real steps that could change its outcome.
+        cleanup: The paths of the steps that its async flows awaited in `finally`, `except` or `__aexit__`.
     """
 
     point_count: int
@@ -87,6 +89,8 @@ class RunProfile:
     jobs: tuple[str, ...] = ()
     task_points: tuple[TaskPoint, ...] = ()
     targets: tuple[TaskPoint, ...] = ()
+    timings: tuple[TaskPoint, ...] = ()
+    cleanup: tuple[str, ...] = ()
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:

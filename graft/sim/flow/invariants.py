@@ -55,6 +55,9 @@ RULES: Final[dict[str, str]] = {
     "overlapping_runs": "overlapping runs left a state that they cannot leave one after the other",
     "assertion": "an assertion failed in the teardown of `[sim] setup`",
     "left_behind": "a failed run was compensated, except for a step without an `undo`",
+    "not_undone": "the real code of an undo succeeded, but reversed nothing of its step's effect and wrote nothing",
+    "cancelled_cleanup": "the cancellation of a run stopped a step in `finally`, `__aexit__` or a re-raising `except`",
+    "unanswered": "an async flow succeeded or restarted with a request that it had received and never answered",
     "wrong_undo": "an undo does not identify the effect that it compensates to a built-in model",
     "cut_short": "a deadline expired during a retry, and is shorter than the step's total backoff",
     "no_end": "a run does not finish after all faults have healed",
@@ -297,11 +300,12 @@ class InvariantChecker:
         self.exercised: set[str] = set()
         self.findings: dict[tuple[str, str], Finding] = {}
         self.seen: set[str] = set()
-        self._committed = set[str]()  # idempotency keys
+        self.committed = set[str]()  # the idempotency keys of the effects from before a restart
         self.locations: dict[str, str] = {}  # the source lines of the calls of async flows, by path
 
     def add(self, finding: Finding, path: str = "") -> None:
-        self.findings.setdefault(finding.key, evolve(finding, line=self._line(), location=self.locations.get(path, "")))
+        location = finding.location or self.locations.get(path, "")
+        self.findings.setdefault(finding.key, evolve(finding, line=self._line(), location=location))
 
     def extend_coverage(self, coverage: FlowCoverage) -> FlowCoverage:
         """Add what the run showed about the invariants and models to its coverage."""
@@ -431,7 +435,7 @@ class InvariantChecker:
     def commit(self, run: str, prefix: str) -> None:
         """Accept that the effects so far below a path remain, because their flow has restarted."""
         effects = self._effects.all
-        self._committed.update(effect.key for effect in effects if effect.run == run and effect.path.startswith(prefix))
+        self.committed.update(effect.key for effect in effects if effect.run == run and effect.path.startswith(prefix))
 
     def check_compensation(self, run: str) -> None:
         """Report the effects that remain after a run was compensated."""
@@ -446,7 +450,7 @@ class InvariantChecker:
                 or not has_lasting_effect(planned.node)
             ):
                 continue
-            if effect.run == run and effect.key not in self._committed and (mock is None or not mock.may_stay):
+            if effect.run == run and effect.key not in self.committed and (mock is None or not mock.may_stay):
                 self._report_leftover(effect.name, effect.path)
 
     def _report_leftover(self, name: str, path: str) -> None:

@@ -45,6 +45,8 @@ from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.invariants import Finding, planned_steps
 from graft.sim.flow.operands import measure_calls
 from graft.sim.flow.regions import with_regions
+from graft.sim.flow.review.records import Remark
+from graft.sim.flow.review.trials import busiest_run, failure_trials, review_trials
 from graft.sim.flow.scenarios import draw_trial, key_gaps, prepare_scenario, run_baseline
 from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.targeted.selection import draw_targeted, sample_points
@@ -184,19 +186,45 @@ class FlowSimulator:
         if "step_error" in self.kinds and (self.scenario.program or any(node.undo or node.catch for node in nodes)):
             paths = {known_name(path, self.scenario.simulation.results): path for path in self.profile.steps}
             for path in list(paths.values())[::-1][:MAX_PROBES]:
-                result = run_trial(self.scenario, _with_faults(self.baseline.trial, [step_error(path)]))
+                result = self._probe(_with_faults(self.baseline.trial, [step_error(path)]))
                 yield result.trial, result.course
 
     @cached_property
+    def _probes(self) -> dict[object, FlowResult]:
+        return {}
+
+    def _probe(self, trial: FlowTrial) -> FlowResult:
+        """Run a trial whose faults are all named, unless that was done before."""
+        key = (trial.seed, trial.only)
+        if key not in self._probes:
+            self._probes[key] = run_trial(self.scenario, trial)
+        return self._probes[key]
+
+    @cached_property
+    def _busiest_run(self) -> FlowResult:
+        if not self.scenario.simulation.has_real_steps or self.scenario.cluster.setup.tier is HeapTier:
+            return self.baseline
+        return busiest_run(self.scenario, self.baseline)
+
+    @cached_property
+    def failed_runs(self) -> list[FlowResult]:
+        """The runs in which one step fails or gets no answer, which show the flow's undos and error handlers."""
+        if self.scenario.program is None and not any(step.node.undo for step in self.scenario.planned.values()):
+            return []
+        return [self._probe(trial) for trial in failure_trials(self.scenario, self._busiest_run, self.kinds)]
+
+    @cached_property
     def targeted_trials(self) -> list[FlowTrial]:
-        """The trials that cancel the run or let a step fail late. A sweep runs one after each of the first seeds."""
+        """The trials that aim at one step, as a cancellation does. A sweep runs one after each of the first seeds."""
         courses = [(self.baseline.trial, self.profile.targets)]
         for run in self.variants.runs.values():
             courses.append((evolve(self.baseline.trial, variant=run.variant), run.profile.targets))
-        return [
-            evolve(_with_faults(trial, [fault]), drawn_from=seed, is_additional=True)
-            for seed, (trial, fault) in enumerate(sample_points(courses, self.kinds))
-        ]
+        busiest = self._busiest_run
+        courses.append((busiest.trial, busiest.course.targets))
+        trials = [_with_faults(trial, [fault]) for trial, fault in sample_points(courses, self.kinds)]
+        if busiest.coverage.real:
+            trials += review_trials(busiest, self.failed_runs, self.kinds)
+        return [evolve(trial, drawn_from=seed, is_additional=True) for seed, trial in enumerate(trials)]
 
     def sweep_trials(self, seeds: Iterable[int]) -> Iterator[FlowTrial]:
         """Yield the trial of each seed, and the targeted trial with that number."""
@@ -417,6 +445,8 @@ class FlowSweep:
     coverage: FlowCoverage = Factory(FlowCoverage)
     symptoms: Counter[Symptom] = Factory(Counter)
     first_with: dict[Symptom, FlowTrial] = Factory(dict)
+    remarks: Counter[Remark] = Factory(Counter)
+    first_remarked: dict[Remark, FlowTrial] = Factory(dict)
     advice: list[Advice] = Factory(list)  # set by `graft.testing`
     additional_runs: int = 0  # see `FlowSimulator.targeted_trials`
     _busiest: list[tuple[int, int]] = Factory(list)  # (number of fault kinds, seed)
@@ -452,6 +482,9 @@ class FlowSweep:
         for symptom in result.symptoms:
             self.symptoms[symptom] += 1
             self.first_with.setdefault(symptom, result.trial)
+        for remark in result.remarks:
+            self.remarks[remark] += 1
+            self.first_remarked.setdefault(remark, result.trial)
         self.seen |= result.seen
         for finding in result.findings:
             if any(subject in finding.suspects for _, subject in self.findings):

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from graft.plan.sim_settings import CANCEL, LATE_ERROR, REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
+from graft.plan.sim_settings import CANCEL, LATE_ERROR, NO_ANSWER, REQUEST_FAILURE, RUN_FAULTS, TASK_CRASH
 from graft.sim.faults import Fault
 from graft.sim.rng import stream
 
@@ -21,6 +21,13 @@ AFTER: Final = "after"  # at the line that follows an effect, which matters if n
 END: Final = f"{CRASH}@end"  # after the last line, before the result is recorded
 CRASHES: Final = (CRASH, TORN, AFTER)
 CANCEL_AT_END: Final = f"{CANCEL}@end"  # after a step's effect, before its result is recorded
+
+TIMING: Final = "timing"  # the kind of the next four, which only vary what a run without faults may do
+SLOW_START: Final = "slow@start"
+SLOW_END: Final = "slow@end"  # between a step's effect and its result
+SLOW_EFFECTS: Final = "slow@effects"  # all tasks pause before each effect
+LATE_SIGNAL: Final = "late_signal"  # one more signal arrives during a step that follows the last wait
+TIMINGS: Final = (SLOW_START, SLOW_END, SLOW_EFFECTS, LATE_SIGNAL)
 
 REFUSED: Final = "refused"
 UNAVAILABLE: Final = "503"
@@ -62,6 +69,14 @@ def step_error(path: str) -> Fault:
     return Fault("step_error", name=f"{path}:step_error", step=path, times=PERMANENT)
 
 
+def no_answer(path: str) -> Fault:
+    return Fault(NO_ANSWER, name=f"{path}:{NO_ANSWER}", step=path, times=PERMANENT)
+
+
+def timing_fault(path: str, operation: str) -> Fault:
+    return Fault(TIMING, name=f"{path}:{operation}", step=path, operation=operation)
+
+
 def late_error(path: str) -> Fault:
     return Fault(LATE_ERROR, name=f"{path}:{LATE_ERROR}", step=path, times=PERMANENT)
 
@@ -84,6 +99,10 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield late_error(path)
         elif path and kind in (CANCEL, CANCEL_AT_END):
             yield cancellation(path, after_effect=kind == CANCEL_AT_END)
+        elif path and kind == NO_ANSWER:
+            yield no_answer(path)
+        elif path and kind in TIMINGS:
+            yield timing_fault(path, kind)
         elif name in RUN_FAULTS:
             yield Fault(name, name=name)
 

@@ -59,6 +59,8 @@ from graft.sim.flow.mock_values import ValueUsage
 from graft.sim.flow.models import ServiceModel, ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
+from graft.sim.flow.review.records import Remark
+from graft.sim.flow.review.reviewer import Reviewer
 from graft.sim.flow.runs import RunReport, RunStart, SimulatedRun, display_run, duplicate
 from graft.sim.flow.steps import (
     ERRORS,
@@ -167,6 +169,11 @@ class Scenario:
     mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
     should_end: bool = False  # the main runs are known to end without faults
 
+    @property
+    def is_endless(self) -> bool:
+        """True for an async flow that is not known to end."""
+        return self.program is not None and not self.should_end
+
 
 @frozen
 class FlowTrial:
@@ -249,6 +256,7 @@ class FlowResult:
         stream: The chunks that its real tasks have emitted, without those of attempts that were repeated.
         others: The runs that flows have started, and those from `[sim] others`, in the order of starting.
         mailboxes: The signals and requests that runs have sent each other.
+        remarks: The observations on which the tips about cleanup, messages and the order of steps are based.
     """
 
     trial: FlowTrial
@@ -277,6 +285,7 @@ class FlowResult:
     stream: tuple[Any, ...] = ()
     others: tuple[RunReport, ...] = ()
     mailboxes: frozenset[Mailbox] = frozenset()
+    remarks: tuple[Remark, ...] = ()
 
 
 class FlowWorld:
@@ -327,6 +336,7 @@ class FlowWorld:
             self.steps.functions.isolate, self.steps.shapes = self.cluster.tier.isolate, scenario.shapes
             if scenario.racers and trial.seed % 2:
                 self.steps.functions.slow_step = scenario.racers[trial.seed // 2 % len(scenario.racers)]
+        self._prepare_review()
         self._prepare_cooperation()
         cancellations = [fault for fault in trial.faults if fault.kind == CANCEL and trial.takes(fault.name)]
         self.canceller = Canceller(self.cluster, cancellations, self._cancelling)
@@ -343,6 +353,17 @@ class FlowWorld:
             elif trial.takes(fault.name):
                 self._faults[fault.point].append(fault)
 
+    def _prepare_review(self) -> None:
+        scenario = self.scenario
+        faults = [fault for fault in self.trial.faults if self.trial.takes(fault.name)]
+        self.review = Reviewer(scenario.simulation, self.steps, self.checker, faults, self.log)
+        self.review.is_enabled = scenario.program is None or scenario.checks_replay
+        self.review.limits_messages = self.review.timing is not None and scenario.is_endless
+
+    def _command_applied(self, command: Command) -> None:
+        self.interactions.command_applied(command)
+        self.review.messages.command_applied(command)
+
     def _prepare_cooperation(self) -> None:
         scenario = self.scenario
         main_ids = {run.start.id for run in self.runs}
@@ -358,7 +379,7 @@ class FlowWorld:
         # The paths of those that are left to other runs so far.
         self._deferred_waits = set[str]()
         self.cluster.on_new_process = calls.attach
-        self.cluster.on_applied = self.interactions.command_applied
+        self.cluster.on_applied = self._command_applied
         self.operators.confirm = self._confirm_answer
 
     def _starts(self) -> Sequence[RunStart]:
@@ -533,6 +554,7 @@ class FlowWorld:
         self._injection_point(attempt.process.id)
         self.checker.check_invariants()
         self._note_targets(attempt)
+        self.review.attempt_started(attempt)
         is_endless = self._retries_forever(attempt.assignment.node)
         if is_endless and attempt.number > PERMANENT:
             self._stop_at_limit(f"`{path}` has failed {PERMANENT:,} times, and has unlimited attempts")
@@ -551,6 +573,7 @@ class FlowWorld:
         self.log(f"`{attempt.path}` takes effect", attempt.process.id)
         self._injection_point(attempt.process.id)
         self.canceller.took_effect(attempt)
+        self.review.took_effect(attempt)
         if self.steps.effects.all and self.steps.effects.all[-1].path == attempt.path:
             self.checker.check_effect(self.steps.effects.all[-1])
 
@@ -621,6 +644,7 @@ class FlowWorld:
         for scope, ordinal, status, reason, _ in report.events:
             if (scope, ordinal) == (0, NONE):
                 self._run_changed(process, record, status, reason)
+                self.review.run_changed(process, record, status)
                 continue
             path = self.cluster.step_path(process, (report.run, scope, ordinal))
             self._coverage.step_changed(process, (report.run, scope, ordinal), path, status, reason)
@@ -634,6 +658,8 @@ class FlowWorld:
                     self.checker.commit(record.id, path.removesuffix(FUNCTION_NAME))
             if status == "waiting" and ordinal != NONE and not reason.startswith(AWAITING):
                 self.canceller.step_waiting(record.no, record.id, path)
+            if ordinal != NONE:
+                self.review.step_changed(process, (report.run, scope, ordinal), path, status, reason)
             if path in self.prompted:
                 self.symptoms.wait_changed(path, status, reason)
             if status == "waiting" and reason.startswith(ANSWERS):
@@ -694,6 +720,8 @@ class FlowWorld:
             if self.others.is_active or self.others.signals.is_internal(mailbox):
                 self._defer_wait(mailbox, path)
                 return
+        if mailbox is not None and not self.others.is_active and not self.review.allows_message(mailbox.signal):
+            return
         if key in state.steps:  # A buffered signal may already have ended the wait.
             self._schedule_answer(process, key, path)
 
@@ -1109,6 +1137,7 @@ class FlowWorld:
                 yield name
 
     def _result(self) -> FlowResult:
+        self.review.finish(self.all_runs)
         effects = self.steps.effects
         functions, coverage = self.steps.functions, self._coverage.finish(effects.nodes, self.steps.called)
         coverage.merge(self._call_coverage())
@@ -1143,6 +1172,8 @@ class FlowWorld:
                 tuple(self._jobs),
                 self.task_points,
                 tuple(self._targets()),
+                tuple(TaskPoint(fault, site) for fault, site in self.review.points.items()),
+                tuple(self.review.cleanup_paths),
             ),
             coverage=self.checker.extend_coverage(coverage),
             helped=tuple(self.operators.unblocked),
@@ -1161,6 +1192,7 @@ class FlowWorld:
             stream=report.stream,
             others=tuple(map(self.report_of, self.others.runs.values())),
             mailboxes=frozenset(self.others.calls.mailboxes),
+            remarks=self.review.remarks,
         )
 
 

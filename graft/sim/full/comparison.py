@@ -107,8 +107,12 @@ def _merged(snapshot: Snapshot, directory: str) -> Contents:
     return Contents("row", sum(parts, Counter[str]()), directory)
 
 
+def words(text: str) -> list[str]:
+    return _WORD.findall(text)
+
+
 def _common_words(collections: Iterable[Iterable[str]]) -> set[str]:
-    return set.intersection(*({word for item in items for word in _WORD.findall(item)} for items in collections))
+    return set.intersection(*({word for item in items for word in words(item)} for items in collections))
 
 
 def _mask(text: str, stable: Container[str]) -> str:

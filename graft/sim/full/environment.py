@@ -6,6 +6,7 @@ import errno
 import os
 import random
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
@@ -22,14 +23,15 @@ from graft.errors import UsageError
 from graft.expressions.trees import walk
 from graft.ids import HOOK_MARK
 from graft.plan.actions import PythonAction
-from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_FAULTS
+from graft.plan.sim_settings import LOST_REPLY, OVERLAPPING_RUNS, TASK_CRASH, TASK_FAULTS
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.steps import known_name, task_name
-from graft.sim.flow.task_faults import END
+from graft.sim.flow.task_faults import END, SLOW_EFFECTS
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.calls import TaskCall
+from graft.sim.full.changes import MAX_CALLS, ChangeRecorder
 from graft.sim.full.effects import EffectObserver
 from graft.sim.full.fakes import FakeObserver
 from graft.sim.full.http.clients import client_replacements
@@ -39,7 +41,7 @@ from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel
 from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
 from graft.sim.full.scratch import MAX_COPY_BYTES, MAX_ENTRIES, ScratchView, Stamp, stamp_of
-from graft.sim.full.snapshots import Snapshot, snapshot_files, snapshot_value, written_files
+from graft.sim.full.snapshots import Snapshot, snapshot_file, snapshot_files, snapshot_value, written_files
 from graft.sim.full.sources import Sources, TaskClock
 from graft.sim.full.tables import MAX_TEXT_BYTES, read_tables
 from graft.sim.full.task_threads import TaskThread
@@ -59,6 +61,7 @@ SAMPLE_MS: Final = 3_661_111  # between the clocks of two samples, which then di
 MAX_START_SECONDS: Final = 0.02  # a random delay, which varies the order of concurrent steps
 MAX_TURN_SECONDS: Final = 10.0  # the wait for a step that a script puts first, and that may never come
 OVERLAP_PAUSES: Final = (0, 0, 0.002, 0.03, 0.2)  # in seconds, before each effect
+TURN_SECONDS: Final = 0.1  # before each effect, so that all tasks that run together reach theirs
 
 CallKey = tuple[str, str]
 
@@ -71,16 +74,22 @@ class Script:
         sample: Selects other random numbers, clocks and orders.
         calls: The order of the calls, and the attempt whose random numbers and start time each one gets.
         retry_seconds: The time that passes on the clocks of tasks before a repeat.
+        keeps_order: The order is that of sample 0, and the run gets the messages of one with a slow step.
     """
 
     sample: int = 0
     calls: Mapping[CallKey, tuple[int, float]] = Factory(dict)
     retry_seconds: float = 2.0
+    keeps_order: bool = False
 
 
 @frozen(eq=False)
 class FinishedRun:
-    """The final state of a run. Runs are comparable only if they have the same, non-empty `course`."""
+    """The final state of a run. Runs are comparable only if they have the same, non-empty `course`.
+
+    `ending` is the part of the course that the order of steps should not change, and `events` counts the timers that
+    have fired and the messages that have arrived.
+    """
 
     course: tuple[object, ...]
     state: Snapshot
@@ -90,6 +99,10 @@ class FinishedRun:
     origins: Mapping[str, str]
     transient: set[str]
     is_ignored: Callable[[str], bool]
+    status: str
+    ending: tuple[object, ...]
+    events: Counter[str]
+    published: Any
 
 
 class RunEnvironment:
@@ -127,8 +140,21 @@ class RunEnvironment:
         self._prepared: dict[str, Stamp] = {}  # the files that imports and `setup` have written
         self._modules = 0  # how many were loaded when the effects of imports were last examined
         world.read_state = self._read_state
+        self._changes = self._change_recorder()
+        if script is not None:
+            world.review.is_enabled = False
+            world.review.limits_messages = script.keeps_order and world.scenario.is_endless
         if script is not None and world.run_fault:
             world.takes_turns, world.runs = True, world.runs[:: -1 if script.sample % 2 else 1]
+
+    def _change_recorder(self) -> ChangeRecorder | None:
+        """Return a recorder if the run may compensate a step. The trials of crash points are many, and do without."""
+        scenario, trial = self.world.scenario, self.world.trial
+        may_compensate = scenario.program is not None or any(step.node.undo for step in scenario.planned.values())
+        is_crash_point = trial.only is not None and {fault.kind for fault in trial.faults} == {TASK_CRASH}
+        if self._is_reference or not (may_compensate and self.world.review.is_enabled) or is_crash_point:
+            return None
+        return ChangeRecorder(partial(self._capture, is_early=True), has_other_writers=bool(scenario.models))
 
     def _import(self, target: str) -> Callable[[], Any] | None:
         function = import_callable(target, self._base) if target else None
@@ -175,7 +201,8 @@ class RunEnvironment:
         path = self.world.cluster.labels.path(assignment.run_id, assignment.path)
         trial = self.world.trial
         call = TaskCall(assignment, path, known_name(path, self._simulation.results), member, is_host_alive)
-        await trio.sleep(MAX_START_SECONDS * self._rng("start", path).random())
+        sample = 0 if self._script.keeps_order else self._script.sample
+        await trio.sleep(MAX_START_SECONDS * stream(trial.seed, sample, "start", path).random())
         with trio.move_on_after(MAX_TURN_SECONDS):
             for key in list(self._turns)[: list(self._turns).index(call.key)] if call.key in self._turns else ():
                 await self._turns[key].wait()
@@ -191,6 +218,8 @@ class RunEnvironment:
         call.started_at, call.on_strike = self.clock.now(), partial(self._struck, call)
         if self.world.run_fault == OVERLAPPING_RUNS and not self._is_reference:
             call.draw_pause = partial(self._rng("pauses", path).choice, OVERLAP_PAUSES)
+        if (timing := self.world.review.timing) is not None and timing.operation == SLOW_EFFECTS:
+            call.draw_pause = lambda: TURN_SECONDS
         call.on_effect = partial(self._before_effect, call)
         self.calls.append(call)
         self.latest[call.key] = call
@@ -219,6 +248,7 @@ class RunEnvironment:
         sources, send = Sources(self.clock, rng, call), partial(self.router.send, call)
         try:
             with (
+                nullcontext() if self._changes is None else self._changes.recording(call),
                 nullcontext() if self._fakes is None else self._fakes.watch(call),
                 self.sandbox.confine(assignment.path, None, sources, call, send),
             ):
@@ -365,8 +395,8 @@ class RunEnvironment:
     def _is_ignored(self, name: str) -> bool:
         return is_ignored(name, self._settings.ignore) or name in self.observer.logs
 
-    def _capture(self) -> Snapshot:
-        """Return the current state, without the parts that `ignore` names."""
+    def _capture(self, *, is_early: bool = False) -> Snapshot:
+        """Return the current state, without the parts that `ignore` names. If it `is_early`, the run is not over."""
         if (view := self.sandbox.view) is None:
             return {}
         with self._user_code("snapshot"), unconfined():
@@ -374,7 +404,8 @@ class RunEnvironment:
             snapshot |= {} if self.services is None else self.services.snapshot()
             snapshot |= snapshot_value("world", self.world.steps.world.facts(), depth=2)
         if self._snapshot is not None:
-            snapshot |= snapshot_value("snapshot", self._user_state(), depth=1)
+            state = (self._early_snapshot() or {}) if is_early else self._user_state()
+            snapshot |= snapshot_value("snapshot", state, depth=1)
         return {name: contents.relocate(view) for name, contents in snapshot.items() if not self._is_ignored(name)}
 
     def _course(self) -> tuple[object, ...]:
@@ -396,10 +427,30 @@ class RunEnvironment:
             world.is_abandoned and set(self.latest),
         )
 
+    def _ending(self) -> tuple[object, ...]:
+        """Return how the runs have ended, or nothing if they were stopped in the midst of their work."""
+        world, functions = self.world, self.world.steps.functions
+        if not world.is_finished or (functions is not None and functions.rounds > world.scenario.max_rounds):
+            return ()
+        return [run.status for run in world.all_runs], world.checker.measures.unsuccessful(), world.symptoms.expired
+
+    def review_changes(self) -> None:
+        """Pass the changes of the steps to the run's review, once the sandbox is closed."""
+
+        def original(file: str) -> Snapshot:
+            parts = snapshot_file(Path.cwd(), file)
+            return {name: part for name, part in parts.items() if not self.finished.is_ignored(name)}
+
+        if self._changes is not None:
+            self.world.review.history = self._changes.history(original)
+            if self._changes.is_exhausted and any(call.assignment.undoes_key for call in self.calls):
+                text = f"the effects of undos were not checked in runs with more than {MAX_CALLS} calls of real tasks"
+                self.world.covered.gaps.add(Gap("real", "", text, "use fewer items, with [sim] params or setup"))
+
     def finish(self) -> None:
         """Record the final state of the run, while the sandbox is still open."""
         is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
-        is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault)
+        is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault or self.world.review.timing)
         observer = None if self.sandbox.view is None else self.observer
         self.finished = FinishedRun(
             self._course(),
@@ -410,6 +461,10 @@ class RunEnvironment:
             {} if observer is None else observer.origins,
             set() if observer is None else observer.transient,
             partial(is_ignored, patterns=self._settings.ignore),
+            self.world.latest.status,
+            self._ending(),
+            self.world.review.events,
+            self.world.report_of(self.world.latest).state,
         )
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:

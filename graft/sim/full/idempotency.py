@@ -183,10 +183,9 @@ class RecoveryCheck:
                     self._world.symptoms.add(Symptom("second_run" if self._world.run_fault else "request", call.name))
 
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
-        actual, runs = self._run.finished, [self._run.finished, *references]
-        transient = set[str]().union(*(run.transient for run in references)).difference(*map(_lasting, references))
-        files = {contents.file for run in runs for contents in run.state.values()} - {""}
-        own, *states = (_comparable(run, transient, files) for run in runs)
+        actual = self._run.finished
+        own, *states = comparable_states(actual, references)
+        transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
         unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
         comparison = compare(states, own, unfinished)
@@ -277,6 +276,18 @@ class RecoveryCheck:
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'
+
+
+def comparable_states(actual: FinishedRun, references: Sequence[FinishedRun]) -> list[Snapshot]:
+    """Return the states of a run and of its references, with the same files in each."""
+    runs = [actual, *references]
+    transient = _transient(references)
+    files = {contents.file for run in runs for contents in run.state.values()} - {""}
+    return [dict(_comparable(run, transient, files)) for run in runs]
+
+
+def _transient(references: Sequence[FinishedRun]) -> set[str]:
+    return set[str]().union(*(run.transient for run in references)).difference(*map(_lasting, references))
 
 
 def _with_parents(name: str) -> Iterator[str]:

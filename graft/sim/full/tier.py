@@ -34,6 +34,7 @@ from graft.sim.full.guards import guard_adapters, unguarded
 from graft.sim.full.idempotency import RecoveryCheck
 from graft.sim.full.imports import importing
 from graft.sim.full.injectors import INJECTORS
+from graft.sim.full.interleaving import interleaving_tips
 from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock, deterministic_trio
 from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
 from graft.sim.full.raft_monitor import initial_ledger
@@ -123,8 +124,12 @@ class TrioTier:
             _check_runnable(self._environment)
             if world.steps.functions is not None:
                 world.steps.functions.variables.restore()
-            for finding in RecoveryCheck(self._environment, partial(self._run_reference, world.scenario)).findings():
+            rerun = partial(self._run_reference, world.scenario)
+            for finding in RecoveryCheck(self._environment, rerun).findings():
                 world.checker.add(finding)
+            self._environment.review_changes()
+            for tip in interleaving_tips(self._environment, rerun):
+                world.review.add(tip)
 
     @contextmanager
     def isolate(self) -> Iterator[None]:

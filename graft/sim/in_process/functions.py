@@ -23,9 +23,11 @@ from graft.async_flows.reports import Report
 from graft.errors import UsageError
 from graft.ids import StepKey
 from graft.plan import Node
-from graft.plan.calls import JOURNAL, Activation, JournalPage, encode_activation, needs_coroutine
+from graft.plan.calls import EVENTS, JOURNAL, Activation, JournalPage, encode_activation, needs_coroutine
 from graft.plan.sim_settings import SLOW, VARIED, mock_table
+from graft.sim.flow.review.records import AwaitedStep
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
+from graft.sim.in_process.awaits import AwaitLog
 from graft.sim.in_process.examples import example_error, example_of, is_vague, json_form
 from graft.sim.in_process.histories import History, Problem, SimulatedHost, controlled, replay
 from graft.sim.in_process.nondeterminism import ModuleState, Read, Readings
@@ -99,6 +101,7 @@ class FlowFunctions:
         self._coroutines: dict[tuple[str, int], _Coroutine] = {}  # by the run's id and the scope
         self._closures: dict[str, dict[str, tuple[Callable[..., Any], Context]]] = {}  # by name and idempotency key
         self._deadlines: list[float] = []
+        self._await_logs: dict[str, list[tuple[AwaitLog, History]]] = {}  # by the run's id
         self._base = program.base  # of the latest flow, which its tasks are likely to share
 
     def close(self) -> None:
@@ -147,6 +150,7 @@ class FlowFunctions:
         self._base = assignment.base
         if self._is_checking:
             self.histories.append(history)
+            self._await_logs.setdefault(assignment.run_id, []).append((AwaitLog(host.execution.loop), history))
             self.variables.add(self._program.modules)
         return coroutine
 
@@ -180,6 +184,16 @@ class FlowFunctions:
         frames = traceback.walk_tb(None if error is None else error.__traceback__)
         own = [(frame, line) for frame, line in frames if frame.f_globals.get("__name__") in self._program.modules]
         return f"{os.path.basename(own[-1][0].f_code.co_filename)}:{own[-1][1]}" if own else ""
+
+    def awaited_steps(self, run_id: str, label: Callable[[str, str], str]) -> list[AwaitedStep]:
+        """Return the steps that the functions of a run have awaited. `label` qualifies a path by its run."""
+        steps: dict[object, AwaitedStep] = {}
+        for log, history in self._await_logs.get(run_id, ()):
+            events = [kind for kind in history.kinds if kind in EVENTS]
+            stopped_at = events.index("stop") + 1 if "stop" in events else 0
+            # A coroutine that has replaced another has awaited the same steps again.
+            steps |= {step.path or step: step for step in log.steps(run_id, label, stopped_at)}
+        return list(steps.values())
 
     # Inline steps
 
@@ -262,6 +276,11 @@ class FlowFunctions:
         self._deadlines = [deadline for deadline in self._deadlines if deadline > now]
         seconds = rng.choice([SLOW_SECONDS, *(deadline - now + 1 for deadline in self._deadlines)])
         return int(seconds * 1e6) if self._observer.vary(f"{path}:{SLOW}", f"`{path}` will be slow") else 0
+
+    def next_timer_us(self) -> int:
+        """Return the time until the next timer that a flow has set, or 0. It may have been cancelled since."""
+        now = self._observer.wall_seconds
+        return int(1e6 * min((deadline - now for deadline in self._deadlines if deadline > now), default=0))
 
     def result(self, node: Node, name: str, path: str, mocked: Any = NOT_GIVEN, response: Any = None) -> Any:
         """Return the stored result of a task, in its annotated type. Raises UsageError.

@@ -59,6 +59,7 @@ class History:
         params: The stored form of the function's arguments. Validating them again could generate other defaults.
         readings: What the first execution has read from clocks and random sources.
         lines: The source locations of its calls.
+        kinds: The kind of each entry.
     """
 
     node: Node
@@ -68,11 +69,13 @@ class History:
     params: bytes = b""
     readings: dict[Read, list[float]] = Factory(dict)
     lines: set[str] = Factory(set)
+    kinds: list[str] = Factory(list)
 
     def extend(self, page: JournalPage) -> None:
         self.page = msgspec.structs.replace(page, start=0, entries=[], seed=self.page.seed)
         for entry in page.entries[len(self.entries) - page.start :] if page.start <= len(self.entries) else ():
             self.entries.append(msgspec.json.encode(entry))
+            self.kinds.append(entry.kind)
             if entry.call is not None:
                 self.lines.add(entry.call.line)
 

@@ -1,0 +1,95 @@
+"""The check of whether the outcome of a run depends on how its steps interleave.
+
+A run with a slow step is compared with the same run without it. Both must have had the same input: the same messages
+have arrived, and the same timers have fired. The references share one order of steps, and differ in their clocks and
+random numbers, so that a generated id or a timestamp is no difference.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from attrs import evolve
+
+from graft.safe_text import one_line
+from graft.sim.flow.review.records import Tip
+from graft.sim.flow.task_faults import LATE_SIGNAL, SLOW_EFFECTS, SLOW_START
+from graft.sim.flow.world import FlowTrial
+from graft.sim.full.comparison import Difference, compare, words
+from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
+from graft.sim.full.idempotency import SAMPLES, comparable_states
+from graft.sim.full.snapshots import snapshot_value
+
+_BETWEEN_STEPS: Final = (
+    "read and write in one atomic step, hold an `asyncio.Lock` from the read to the write, or await the steps in order"
+)
+_INSIDE_STEPS: Final = (
+    "read and write in one statement or under a lock, such as `update … set n = n + 1`, or run the steps one at a time"
+)
+
+
+def interleaving_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], FinishedRun]) -> Iterator[Tip]:
+    """Yield a tip if the run's only fault was a slow step, and that has changed its outcome."""
+    world = run.world
+    fault = world.review.timing
+    if fault is None or fault.operation == LATE_SIGNAL or set(world.injected) != {fault.name}:
+        return
+    trial = evolve(world.trial, faults=(), only=frozenset())
+
+    def reference(sample: int) -> FinishedRun:
+        key = ("order", trial.seed, trial.variant and trial.variant.name, trial.mocked, sample)
+        cache = world.scenario.references
+        if key not in cache:
+            cache[key] = [rerun(trial, Script(sample, keeps_order=True))]
+        finished: FinishedRun = cache[key][0]
+        return finished
+
+    problem = _new_failure(run, reference(0))
+    if not problem and _difference(run.finished, [reference(0)]) is not None:
+        difference = _difference(run.finished, [reference(sample) for sample in range(SAMPLES)])
+        problem = "" if difference is None else difference.describe()
+    if not problem or run.sandbox.view is None:
+        return
+    name = world.steps.effects.names[fault.step]
+    subject = "tasks" if fault.operation == SLOW_EFFECTS else "steps"
+    cause = f"`{name}` was slow to {'start' if fault.operation == SLOW_START else 'return'}"
+    if fault.operation == SLOW_EFFECTS:
+        cause = f"`{name}` took turns with others at each effect"
+    message = f"the outcome depends on how {subject} interleave: when {cause}, the run {problem}"
+    message = one_line(run.sandbox.view.hide_location(message))
+    fix = _INSIDE_STEPS if fault.operation == SLOW_EFFECTS or world.steps.functions is None else _BETWEEN_STEPS
+    yield Tip("interleaving", name, message, fix, world.checker.locations.get(fault.step, ""))
+
+
+def _new_failure(run: RunEnvironment, reference: FinishedRun) -> str:
+    """Describe a failure that the reference does not have, unless the delay alone explains it."""
+    actual = run.finished
+    is_late = actual.events - reference.events or any(
+        status == "timed_out" for _, status in run.world.checker.measures.unsuccessful()
+    )
+    if run.world.latest.status != "failed" or reference.status == "failed" or is_late:
+        return ""
+    return f"failed with {run.world.latest.error}"
+
+
+def _difference(actual: FinishedRun, references: Sequence[FinishedRun]) -> Difference | None:
+    for reference in references:
+        if not actual.ending or reference.ending != actual.ending or reference.events != actual.events:
+            return None
+    runs = [actual, *references]
+    states = comparable_states(actual, references)
+    for state, run in zip(states, runs, strict=True):
+        state |= snapshot_value("the outputs", run.outputs, 0) | snapshot_value("the published state", run.published, 0)
+    differences = compare(states[1:], states[0]).differences
+    return next((difference for difference in differences if not _is_permutation(difference)), None)
+
+
+def _is_permutation(difference: Difference) -> bool:
+    """Return whether the same values only went to other items, as consecutive numbers do."""
+    expected, actual = (
+        Counter(word for item in contents.items.elements() for word in words(item))
+        for contents in (difference.expected, difference.actual)
+    )
+    return not difference.is_damaged and expected == actual
