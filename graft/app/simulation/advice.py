@@ -6,10 +6,11 @@ TOML. Hints contain placeholders such as `…`, which rules out a TOML parser.
 
 from __future__ import annotations
 
+import linecache
+import os
 import re
 from collections.abc import Generator
 from contextlib import contextmanager
-from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
@@ -92,9 +93,9 @@ def _located(flow: FlowDecl, ranked: list[Advice]) -> list[Advice]:
     located = []
     for advice in ranked:
         if advice.file:  # It is the line of a call in an async flow.
-            is_own_file = PurePath(flow.source.name).name == advice.file
+            is_own_file = os.path.basename(flow.source.name) == advice.file
             file = flow.source.name if is_own_file else advice.file
-            text = "".join(flow.source.text.splitlines()[advice.line - 1 : advice.line]) if is_own_file else ""
+            text = linecache.getline(os.path.abspath(file), advice.line).rstrip() if is_own_file else ""
             located.append(evolve(advice, fix=hint_for_file(advice.fix, ".py"), file=file, source_line=text))
             continue
         source = _locate(flow, advice.step, advice.key)

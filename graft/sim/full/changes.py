@@ -6,10 +6,11 @@ A snapshot is taken only while no task runs, because a task may hold a lock. Cal
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from graft.database import TABLE
 from graft.sim.flow.review.records import Change, Item, State, StateHistory
 from graft.sim.flow.review.undos import FILES
 from graft.sim.full.calls import TaskCall
@@ -66,8 +67,13 @@ class ChangeRecorder:
                 self._latest = self._periods[-1].after
                 self._calls = []
 
-    def history(self, original: Callable[[str], Snapshot]) -> StateHistory:
-        """Return the changes by step. `original` captures a file as it was before the run."""
+    def history(self, original: Callable[[str], Snapshot], fake_users: Container[str]) -> StateHistory:
+        """Return the changes by step.
+
+        Args:
+            original: Captures a file as it was before the run.
+            fake_users: The names of the steps that have used a fake.
+        """
         if self.is_exhausted or not self._periods:
             return StateHistory()
         snapshots = [snapshot for period in self._periods for snapshot in (period.before, period.after)]
@@ -89,7 +95,8 @@ class ChangeRecorder:
             after = _state(period.after, originals, filled)
             is_shared = len({call.path for call in period.calls}) > 1
             for call in period.calls:
-                change = Change(before, after - before, before - after, is_shared, call.has_returned, bool(call.error))
+                flags = (is_shared, call.has_returned, bool(call.error), call.name in fake_users)
+                change = Change(before, after - before, before - after, *flags)
                 earlier = changes.get(call.path)
                 changes[call.path] = change if earlier is None else _combined(earlier, change)
         return StateHistory(changes, after)
@@ -107,6 +114,8 @@ def _state(snapshot: Snapshot, originals: dict[str, Snapshot], filled: set[str])
         parts |= {} if file in known else original
     state = Counter[Item]()
     for name, contents in parts.items():
+        if name.endswith(f":{TABLE}"):  # The keys that `graft.database` records are no effect of a step.
+            continue
         if contents.file and contents.file not in filled:
             state[Item(FILES, contents.file)] = 1
         for text, count in contents.items.items():
@@ -125,4 +134,5 @@ def _combined(first: Change, second: Change) -> Change:
         first.is_shared or second.is_shared,
         second.has_returned and (first.has_returned or not first.parts),
         second.has_raised,
+        second.uses_fake,
     )

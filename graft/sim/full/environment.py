@@ -141,6 +141,7 @@ class RunEnvironment:
         self._modules = 0  # how many were loaded when the effects of imports were last examined
         world.read_state = self._read_state
         self._changes = self._change_recorder()
+        self._undo_fakes = set[Gap]()
         if script is not None:
             world.review.is_enabled = False
             world.review.limits_messages = script.keeps_order and world.scenario.is_endless
@@ -154,7 +155,17 @@ class RunEnvironment:
         is_crash_point = trial.only is not None and {fault.kind for fault in trial.faults} == {TASK_CRASH}
         if self._is_reference or not (may_compensate and self.world.review.is_enabled) or is_crash_point:
             return None
-        return ChangeRecorder(partial(self._capture, is_early=True), has_other_writers=bool(scenario.models))
+        # Mocked steps change models, and the keys of Redis expire.
+        has_other_writers = bool(scenario.models) or "redis" in dict(self._settings.services).values()
+        return ChangeRecorder(partial(self._capture, is_early=True), has_other_writers=has_other_writers)
+
+    @contextmanager
+    def _watch_undo(self, call: TaskCall) -> Iterator[None]:
+        """Note an undo that uses a fake. Its work may then be done although no snapshot shows that."""
+        fakes = FakeObserver(project_modules(self._base), lambda: None, self._undo_fakes)
+        self.sandbox.enter_context(patched(fakes.replacements()))
+        with fakes.watch(call):
+            yield
 
     def _import(self, target: str) -> Callable[[], Any] | None:
         function = import_callable(target, self._base) if target else None
@@ -183,7 +194,9 @@ class RunEnvironment:
         """The observer of the user's fakes, if the run has no faults and there may be any."""
         if self._is_reference or self.world.trial.only != frozenset() or not (self._setup or self._snapshot):
             return None
-        fakes = FakeObserver([self._setup, self._snapshot], self._early_snapshot, self.world.covered.gaps)
+        names = [getattr(function, "__module__", "") for function in (self._setup, self._snapshot) if function]
+        modules = [sys.modules[name] for name in names if name in sys.modules]
+        fakes = FakeObserver(modules, self._early_snapshot, self.world.covered.gaps)
         self.sandbox.enter_context(patched(fakes.replacements()))
         return fakes
 
@@ -249,6 +262,7 @@ class RunEnvironment:
         try:
             with (
                 nullcontext() if self._changes is None else self._changes.recording(call),
+                self._watch_undo(call) if self._changes and assignment.undoes_key else nullcontext(),
                 nullcontext() if self._fakes is None else self._fakes.watch(call),
                 self.sandbox.confine(assignment.path, None, sources, call, send),
             ):
@@ -442,7 +456,7 @@ class RunEnvironment:
             return {name: part for name, part in parts.items() if not self.finished.is_ignored(name)}
 
         if self._changes is not None:
-            self.world.review.history = self._changes.history(original)
+            self.world.review.history = self._changes.history(original, {gap.subject for gap in self._undo_fakes})
             if self._changes.is_exhausted and any(call.assignment.undoes_key for call in self.calls):
                 text = f"the effects of undos were not checked in runs with more than {MAX_CALLS} calls of real tasks"
                 self.world.covered.gaps.add(Gap("real", "", text, "use fewer items, with [sim] params or setup"))

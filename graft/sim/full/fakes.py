@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from types import ModuleType
 from typing import Any, Final
 
 from graft.sim.flow.coverage import Gap
@@ -27,14 +28,13 @@ class FakeObserver:
     """An observer of one run, which adds its findings to `gaps`.
 
     Args:
-        functions: The user's `setup` and `snapshot`. The variables of their modules hold the state of fakes.
+        modules: Those whose variables hold the state of fakes.
         snapshot: Returns the user's snapshot, or None if it is not available.
         gaps: The run's gaps.
     """
 
-    def __init__(self, functions: Iterable[Any], snapshot: Callable[[], Any], gaps: set[Gap]) -> None:
-        names = (getattr(function, "__module__", "") for function in functions if function is not None)
-        self._modules = {name: sys.modules[name] for name in names if name in sys.modules}
+    def __init__(self, modules: Iterable[ModuleType], snapshot: Callable[[], Any], gaps: set[Gap]) -> None:
+        self._modules = {module.__name__: module for module in modules}
         self._snapshot = snapshot
         self._gaps = gaps
         self._running: list[TaskCall] = []

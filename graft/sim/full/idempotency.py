@@ -57,6 +57,18 @@ _DEDUPLICATE: Final = {
     "file": "derive file names from the task's arguments",
 }
 """The usual fix for a repeated effect, by `Contents.unit`."""
+_SERVICE_FIXES: Final = {
+    "postgresql": "give the row a unique key that is the same in every attempt, such as `ctx.idempotency_key`, and "
+    "insert it with `on conflict do nothing`, or make the change in `graft.database.transact`",
+    "redis": "write under a key that is the same in every attempt, with SET, HSET or SADD, or record "
+    "`ctx.idempotency_key` with SET NX in the same Lua script as the change",
+}
+"""The usual fix for a repeated insertion, by the kind of service."""
+_UPDATE_FIXES: Final = {
+    "postgresql": "make all its changes in one call of `graft.database.transact`",
+    "redis": "make them in one Lua script, which first records `ctx.idempotency_key` with SET NX",
+}
+"""The usual fix for a repeated update, such as an increment."""
 _RUN_FIXES: Final = {
     True: "derive ids and idempotency keys from the params, or start the run with an id that derives from them",
     False: "check and act in one transaction or under a unique constraint, or give the flow a `concurrency` key",
@@ -240,11 +252,14 @@ class RecoveryCheck:
         ignore = ignore and f". If the difference is harmless, set [sim] ignore = [{ignore}]"
         if rule := self._world.run_fault:
             subject = "a second run with the same params" if rule == DUPLICATE_RUN else "overlapping runs"
+            target = difference.actual.file or difference.expected.file or "http"
+            if self._service_of(difference):
+                target = difference.name.partition(":")[0].partition("/")[0]
             writers = dict.fromkeys(
                 f"`{call.name}` {effect.text}{effect.line}"
                 for call in self._run.calls
                 for effect in call.effects
-                if (difference.actual.file or difference.expected.file or "http") in effect.text
+                if target in effect.text
             )
             text = "\n".join([f"{subject} {problem}", *map(self._text, list(writers)[-2:])])
             return Finding(rule, "", text, _RUN_FIXES[rule == DUPLICATE_RUN] + ignore, values=values)
@@ -261,6 +276,12 @@ class RecoveryCheck:
         suspects = tuple(names) if len(names) > 1 else ()
         return Finding(_RULES[is_request], ", ".join(names), text, fix + ignore, values=values, suspects=suspects)
 
+    def _service_of(self, difference: Difference) -> str:
+        """Return the kind of the service that holds a part of the state, such as `DATABASE_URL:orders`, or ""."""
+        variable = difference.name.partition(":")[0].partition("/")[0]
+        is_file = difference.actual.file or difference.expected.file
+        return "" if is_file else dict(self._world.scenario.simulation.environment.services).get(variable, "")
+
     def _fix(self, call: TaskCall, difference: Difference) -> str:
         file = difference.actual.file or difference.expected.file
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
@@ -269,10 +290,13 @@ class RecoveryCheck:
             return _PROPAGATE
         if difference.growth < 0:
             return _RECORD_LAST
+        service = self._service_of(difference)
         if not difference.growth:
-            return "make a retry finish the work that was left half done, without applying any change twice"
+            fix = "make a retry finish the work that was left half done, without applying any change twice"
+            return f"{fix}: {_UPDATE_FIXES[service]}" if service else fix
         is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
         fix = _KEY if is_remote else _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)
+        fix = _SERVICE_FIXES.get(service, fix)
         if call.assignment.node.effect == "once":
             return "its `check` must detect every attempt that has had an effect, however far it got"
         return fix if call.assignment.undoes_key else f'{fix}; otherwise use effect = "once" with a `check`'

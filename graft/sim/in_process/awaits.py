@@ -101,10 +101,8 @@ class AwaitLog:
         """
         blocks: dict[str, list[_Block]] = {}
         for number, (call, stack, position) in enumerate(self._awaits):
-            if call.record is None:
-                is_stopped = 0 < stopped_at <= position
-            else:
-                is_stopped = 0 < stopped_at == call.cancelled_at
+            is_refused = call.record is None and position >= stopped_at
+            is_stopped = stopped_at > 0 and (is_refused or call.cancelled_at == stopped_at)
             handler = None
             if (found := _innermost_block(stack, blocks)) is not None:
                 block, frame = found

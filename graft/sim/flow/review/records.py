@@ -30,6 +30,7 @@ class Change:
         is_shared: Other steps ran at the same time, and this includes their changes.
         has_returned: All its attempts have returned, so it left no partial work.
         has_raised: Its last attempt has raised an exception.
+        uses_fake: It is an undo, and has also changed something in memory, which a snapshot may not show.
     """
 
     before: State
@@ -38,6 +39,7 @@ class Change:
     is_shared: bool = False
     has_returned: bool = True
     has_raised: bool = False
+    uses_fake: bool = False
 
     @property
     def parts(self) -> set[str]:

@@ -27,6 +27,7 @@ from graft.statuses import FINAL, RESTARTED, SIGNAL
 
 SLOW_US: Final = 10 * MICRO  # enough for other steps to finish, and for the next message to arrive
 MAX_MESSAGES: Final = 2  # of each name, when the outcomes of an endless flow are compared
+_EFFECT_RULES: Final = ("not_undone", "partial_undo", "skipped_undo")  # which `may_stay` turns off for a step
 
 
 class Reviewer:
@@ -203,13 +204,10 @@ class Reviewer:
         review = CompensationReview(awaited, ledger, self.history, self._statuses)
         for compensation in review.compensations():
             self.add(compensation)
-        if run.is_finished and not self._checker.findings:
+        is_explained = any(rule in ("cancelled_cleanup", "left_behind") for rule, _ in self._checker.findings)
+        if run.is_finished and not is_explained:
             for leftover in review.leftovers(run, self._checker.committed):
                 self.add(leftover)
-
-
-_EFFECT_RULES: Final = ("not_undone", "partial_undo", "skipped_undo")
-"""The rules that `may_stay` turns off for a step."""
 
 
 def _has_undone(run: SimulatedRun, steps: MockWorker) -> bool:

@@ -16,6 +16,7 @@ from graft.sim.flow.review.records import Change, Item, StateHistory, Tip
 from graft.sim.flow.steps import EffectLedger, SideEffect
 
 MAX_SHOWN: Final = 80  # characters of an item
+_NO_RESULT: Final = "the undo of an interrupted step gets no result, so find the effect by `ctx.undoes_key`"
 FILES: Final = "files"
 """The part of the state that holds the names of empty files. Any other file is represented by its contents."""
 
@@ -37,6 +38,8 @@ def check_undos(
     undone_parts = set[str]().union(*(history.changes[path].parts for path in undos))
     for path, undo in undos.items():
         own = history.changes[path]
+        if own.uses_fake:
+            continue
         subject = _subject(undo)
         changes = [
             change
@@ -56,7 +59,7 @@ def check_undos(
             text = f"the undo of `{name}` succeeded, but its effect remains: {describe_item(item, change)}"
             fix = _fix(name)
             if statuses.get(subject, "succeeded") != "succeeded":
-                fix = "after an interruption, the undo gets no result: find the effect by `ctx.undoes_key`"
+                fix = f"{_NO_RESULT}; {fix}"
             yield Finding("not_undone", name, text, fix, location=location)
 
 
