@@ -253,8 +253,6 @@ class RecoveryCheck:
         if rule := self._world.run_fault:
             subject = "a second run with the same params" if rule == DUPLICATE_RUN else "overlapping runs"
             target = difference.actual.file or difference.expected.file or "http"
-            if self._service_of(difference):
-                target = difference.name.partition(":")[0].partition("/")[0]
             writers = dict.fromkeys(
                 f"`{call.name}` {effect.text}{effect.line}"
                 for call in self._run.calls
@@ -278,9 +276,8 @@ class RecoveryCheck:
 
     def _service_of(self, difference: Difference) -> str:
         """Return the kind of the service that holds a part of the state, such as `DATABASE_URL:orders`, or ""."""
-        variable = difference.name.partition(":")[0].partition("/")[0]
-        is_file = difference.actual.file or difference.expected.file
-        return "" if is_file else dict(self._world.scenario.simulation.environment.services).get(variable, "")
+        services = dict(self._world.scenario.simulation.environment.services)
+        return services.get(difference.actual.file or difference.expected.file, "")
 
     def _fix(self, call: TaskCall, difference: Difference) -> str:
         file = difference.actual.file or difference.expected.file
