@@ -4,6 +4,7 @@ from pathlib import Path
 from textwrap import dedent, indent
 
 import pytest
+from attrs import evolve
 
 from graft.sim.flow.advice_rules import review_advice
 from graft.sim.flow.sweep import FlowSweep
@@ -61,7 +62,9 @@ def unconfined(monkeypatch):
 def simulator_of(body, module="", *, sim=None, real=True, faults=()):
     source = f"{TASKS}\n{dedent(module)}\n@flow(sim={sim or {}})\nasync def main():\n{indent(dedent(body), '    ')}\n"
     Path("shop.py").write_text(source)
-    return TestedFlow.of("shop.py:main", 1, faults, None if real else "core", real=real).simulator
+    simulator = TestedFlow.of("shop.py:main", 1, faults, None if real else "core", real=real).simulator
+    simulator.close()
+    return evolve(simulator, hash_seeds=None)  # They take six processes.
 
 
 def review(simulator, *trials):
@@ -88,7 +91,7 @@ AUDIT = "insert into audit values ('held a');"
 
 
 def saga(do, undo, **options):
-    body = f"await run_sql('', name='prepare')\nawait run_sql({do!r}).undo(run_sql, {undo!r})\nawait confirm()"
+    body = f"await run_sql({do!r}).undo(run_sql, {undo!r})\nawait confirm()"
     return review(simulator_of(body, **options), "confirm:step_error")
 
 
@@ -241,6 +244,9 @@ def test_a_step_that_belongs_inside_the_try_is_found_without_real_code():
         "tip one_path: if `release` cleans up after `claim`, it does so on one path only: when it fails after its "
         "effect, the effect remains [claim:late_error]"
     )
+
+
+def test_a_step_inside_the_try_gets_no_tip():
     assert review(simulator_of(FIXED, real=False)) == ""
 
 
