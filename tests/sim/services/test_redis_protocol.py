@@ -51,7 +51,10 @@ class FakeTask:
         pass
 
     def refuse(self):
-        pass
+        return True
+
+    def give_up(self, reason, hint):
+        self.unsupported.append(reason)
 
 
 @pytest.fixture(scope="module")
@@ -84,6 +87,7 @@ def task():
 def connect(request, database, task):
     """Return a function that opens a client with one connection, in either version of the protocol."""
     traffic = Traffic()
+    traffic.is_in_run = True
     traffic.now = lambda: task.now
     traffic.find_sender = lambda link: task
 
@@ -293,9 +297,10 @@ def test_a_blocking_command_gets_what_another_client_adds(connect, task):
 @pytest.mark.parametrize(
     "command", ["SUBSCRIBE news", "SHUTDOWN", "CONFIG SET hz 1", "XAUTOCLAIM events workers me 60000 0"]
 )
-def test_unsupported_commands_are_refused(client, command):
+def test_unsupported_commands_are_refused(client, task, command):
     with pytest.raises(redis.ResponseError, match=f"does not support {command.split()[0]}"):
         client.execute_command(*command.split())
+    assert len(task.unsupported) == 1
     assert client.ping()
 
 

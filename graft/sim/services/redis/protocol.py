@@ -10,6 +10,7 @@ import hashlib
 import math
 from typing import Any, Final
 
+from graft.sim.flow.cluster import EPOCH_MS
 from graft.sim.services.links import Link, Verdict, is_ready
 from graft.sim.services.redis import virtual
 from graft.sim.services.redis.blocking import as_polling
@@ -20,6 +21,7 @@ MIN_POLL_SECONDS: Final = 0.02
 POLL_GROWTH: Final = 0.25  # the interval between the attempts of a blocking command, as a share of the wait so far
 FOREVER_SECONDS: Final = 3600  # after which a blocking command without a timeout fails
 
+_UNSUPPORTED_HINT: Final = "replace that call with a fake in [sim] setup"
 _CRASHED: Final = b"-ERR the task has crashed\r\n"
 _MALFORMED: Final = b"-ERR Protocol error: expected an array of bulk strings\r\n"
 _SESSION_COMMANDS: Final = ("AUTH", "CLIENT", "DISCARD", "HELLO", "PING", "QUIT", "RESET", "SELECT", "UNWATCH")
@@ -36,7 +38,7 @@ class RedisProtocol:
         self._server = Connection(link.upstream)
         self._queued: list[str] | None = None  # the names of the commands since MULTI
         self._is_watching = False
-        database.clock = link.now
+        database.clock = self._now
 
     def serve(self) -> None:
         requests = bytearray()
@@ -70,10 +72,14 @@ class RedisProtocol:
         self._queued = None
         self._is_watching = False
 
+    def _now(self) -> float:
+        """Return the virtual time. For imports, that is the time at which every run starts."""
+        return self._link.now() if self._link.traffic.is_in_run else EPOCH_MS / 1000
+
     def _handle(self, command: Command) -> bytes:
         """Return the reply to a command."""
         name = self._commands.name_of(command)
-        if self._link.is_dead and name.partition(" ")[0] not in _SESSION_COMMANDS:
+        if self._is_denied(name):
             return self._crashed()
         if name in self._commands.unsupported:
             return self._refuse(name)
@@ -84,6 +90,9 @@ class RedisProtocol:
         if name in self._commands.blocking:
             return self._poll(name, command)
         return self._execute(name, command)[1]
+
+    def _is_denied(self, name: str) -> bool:
+        return self._link.is_dead and name.partition(" ")[0] not in _SESSION_COMMANDS
 
     def _is_write(self, name: str, command: Command) -> bool:
         if name == "EXEC":
@@ -98,7 +107,7 @@ class RedisProtocol:
     def _execute(self, name: str, command: Command) -> tuple[Any, bytes]:
         """Run a command unless its sender crashes first. Return the reply, both decoded and for the client."""
         if not self._is_write(name, command):
-            if self._link.is_dead and name.partition(" ")[0] not in _SESSION_COMMANDS:
+            if self._is_denied(name):
                 return None, self._crashed()
             return self._forward(name, command)
         writes = dict.fromkeys(queued for queued in self._queued or () if queued in self._commands.writes)
@@ -137,6 +146,7 @@ class RedisProtocol:
         return _CRASHED
 
     def _refuse(self, what: str) -> bytes:
+        self._link.give_up(f"it sends {what} to {self._link.variable}, which cannot be simulated", _UNSUPPORTED_HINT)
         return f"-ERR graft sim does not support {what}\r\n".encode()
 
     # The server

@@ -79,7 +79,7 @@ function handlers.RESTORE(args)
   return run(args)
 end
 
-for _, name in ipairs({'HEXPIRE', 'HPEXPIRE', 'HEXPIREAT', 'HPEXPIREAT', 'HGETEX', 'HSETEX', 'MSETEX'}) do
+for _, name in ipairs({'HEXPIRE', 'HPEXPIRE', 'HEXPIREAT', 'HPEXPIREAT', 'HGETEX', 'HSETEX', 'MSETEX', 'INCREX'}) do
   handlers[name] = function() return refuse(name) end
 end
 
