@@ -166,7 +166,7 @@ class SweepSummary:
         """Return the JSON summary."""
         sweep, reruns = self.sweep, self.reruns
         return {
-            "runs": sweep.runs,
+            "runs": sweep.seeds,
             "seconds": round(self.seconds, 3),
             "statuses": dict(sorted(sweep.statuses.items())),
             "faults": dict(sorted(sweep.fired.items())),
@@ -177,6 +177,7 @@ class SweepSummary:
             "coverage": self.coverage.record(),
             "advice": [advice.record() for advice in self.advice],
             "explored": {name: {"tried": fault.tried, "of": fault.there_are} for name, fault in sweep.explored.items()},
+            "additional": {"runs": sweep.additional.total(), "statuses": dict(sorted(sweep.additional.items()))},
             "again": None if reruns is None else {"runs": reruns.seeds, "faults": dict(sorted(reruns.fired.items()))},
         }
 

@@ -176,7 +176,10 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
     ends = paint_line(status_counts(sorted(sweep.statuses.items())), paint)
     rate = sweep.runs / sweep.seconds if sweep.seconds else 0
     digits = 2 if rate < 1 else 0
-    yield f"{counted(sweep.runs, 'run')} in {sweep.seconds:.1f} s, {rate:.{digits}f} per second; outcomes: {ends}"
+    yield f"{counted(sweep.seeds, 'run')} in {sweep.seconds:.1f} s, {rate:.{digits}f} per second; outcomes: {ends}"
+    if sweep.additional:
+        ends = paint_line(status_counts(sorted(sweep.additional.items())), paint)
+        yield f"{counted(sweep.additional.total(), 'more run')} with a targeted fault; outcomes: {ends}"
     yield f"injected faults: {_fault_counts(sweep)}"
     if sweep.helped:
         yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"

@@ -448,12 +448,12 @@ class FlowSweep:
     remarks: Counter[Remark] = Factory(Counter)
     first_remarked: dict[Remark, FlowTrial] = Factory(dict)
     advice: list[Advice] = Factory(list)  # set by `graft.testing`
-    additional_runs: int = 0  # see `FlowSimulator.targeted_trials`
+    additional: Counter[str] = Factory(Counter)  # the statuses of the `FlowSimulator.targeted_trials`
     _busiest: list[tuple[int, int]] = Factory(list)  # (number of fault kinds, seed)
 
     @property
     def runs(self) -> int:
-        return self.seeds + self.additional_runs
+        return self.seeds + self.additional.total()
 
     @property
     def busiest(self) -> list[int]:
@@ -467,15 +467,15 @@ class FlowSweep:
         elif busy[0] > self._busiest[-1][0]:
             self._busiest[-1] = busy
         self.seeds += 1
+        self.statuses[result.status] += 1
 
     def add(self, result: FlowResult) -> None:
         if result.trial.is_additional:
-            self.additional_runs += 1
+            self.additional[result.status] += 1
         else:
             self._count_seed(result)
         self.coverage.merge(result.coverage)
         self.events += result.events
-        self.statuses[result.status] += 1
         self.fired.update(result.fired)
         self.helped.update(set(result.helped))
         self.repeated.update(result.repeated)
