@@ -28,6 +28,21 @@ _LOST_REPLY_FIX: Final = (
     "a step that fails may still have taken effect: check that its `retry`, `catch` and `undo` allow for that"
 )
 
+_LATE_ERROR_FIX: Final = (
+    "a step that fails may still have taken effect: call it inside the `try` that cleans up after it; if it is atomic, "
+    "set `late_error` to 0 in the `fails` of its mock"
+)
+_CANCEL_FIX: Final = (
+    "a run can be cancelled at any step, even one that has taken effect: clean up with an `undo`, or with a `finally` "
+    "that covers the step itself"
+)
+_FAULT_FIXES: Final = {
+    "reply will be lost": _LOST_REPLY_FIX,
+    "take effect, and then fail": _LATE_ERROR_FIX,
+    "a user cancels": _CANCEL_FIX,
+}
+"""Likely fixes, by a phrase in the description of an injected fault."""
+
 MAX_LINES: Final = 18  # in an abbreviated trace
 LAST_LINES: Final = 8  # always shown
 _QUOTED: Final = re.compile(r"""[`'"]([^`'"\s]+)[`'"]""")
@@ -57,8 +72,8 @@ def suggest_fix(finding: Finding, trace: Sequence[TraceLine]) -> str:
     for phrase, fix in _FIXES.items():
         if phrase in finding.text:
             return fix
-    has_lost_reply = any(line.fault and "reply will be lost" in line.text for line in trace[: finding.line])
-    return _LOST_REPLY_FIX if has_lost_reply else ""
+    faults = [line.text for line in trace[: finding.line] if line.fault]
+    return next((fix for phrase, fix in _FAULT_FIXES.items() if any(phrase in text for text in faults)), "")
 
 
 def relevant_lines(trace: Sequence[TraceLine], topic: str) -> list[int]:

@@ -300,6 +300,8 @@ class InvariantChecker:
         self.exercised: set[str] = set()
         self.findings: dict[tuple[str, str], Finding] = {}
         self.seen: set[str] = set()
+        # A run was cancelled although the user has not asked for that, so the invariants need not expect it.
+        self.is_excused = False
         self.committed = set[str]()  # the idempotency keys of the effects from before a restart
         self.locations: dict[str, str] = {}  # the source lines of the calls of async flows, by path
 
@@ -483,6 +485,8 @@ class InvariantChecker:
         try:
             return is_true(self._programs[invariant.tree](self._value))
         except ExpressionError as error:
+            if self.is_excused:  # it may read the outputs of every run that has not failed
+                return False
             hint = "use `default(x, …)` for values that may be missing" if isinstance(error, AbsentValue) else None
             raise UsageError(
                 f"the invariant `{invariant.text}` cannot be evaluated: {error.message}", hint=hint

@@ -507,6 +507,7 @@ class FlowWorld:
     def _cancelling(self, fault: Fault, run_id: str, moment: str) -> None:
         run = next(run for run in self.all_runs if run.start.id == run_id)
         self.fired[CANCEL] += 1
+        self.checker.is_excused = CANCEL not in self.scenario.simulation.named_faults
         self.log(f"a user cancels {self._run_label(run)} while {self._label(fault.step)} {moment}", fault=fault.name)
 
     def _note_targets(self, attempt: MockAttempt) -> None:
@@ -533,9 +534,8 @@ class FlowWorld:
 
     def _findings(self) -> Iterator[Finding]:
         """Yield the findings. After a cancellation that the user did not ask for, some are only symptoms."""
-        is_excused = self.canceller.cancelled and CANCEL not in self.scenario.simulation.named_faults
         for finding in self.checker.findings.values():
-            if is_excused and finding.rule in ASSUMPTIONS:
+            if self.checker.is_excused and finding.rule in ASSUMPTIONS:
                 self.symptoms.add(Symptom("assumption", finding.text))
                 self.log(f"{finding.text} (no finding, unless you name the fault `{CANCEL}`)")
             else:
@@ -1145,7 +1145,8 @@ class FlowWorld:
         coverage.mocked.update(self._mocked_by_default())
         coverage.unrunnable.update(gap.subject for gap in (*self.scenario.mocked, *self.trial.mocked))
         coverage.invented.update(self.steps.invented)
-        coverage.gaps.update(self.others.gaps(is_abandoned=self.is_abandoned))
+        if not self.canceller.cancelled:  # which explains why a signal was never sent, or a run never awaited
+            coverage.gaps.update(self.others.gaps(is_abandoned=self.is_abandoned))
         for finding in self.others.missing_findings():
             # It comes first, since it is the likely cause of the others.
             self.checker.findings = {finding.key: evolve(finding, line=len(self.trace))} | self.checker.findings
