@@ -10,13 +10,15 @@ from pathlib import Path
 from textwrap import indent
 from unittest import mock
 
+import psycopg
 import pytest
 
 from graft.errors import InvalidFlow, UsageError
 from graft.platform.processes import children_of
-from graft.testing import simulate
+from graft.testing import fault_plans, simulate
 from graft.testing.exposures import collect_exposures
 from graft.testing.monkeypatches import Monkeypatches
+from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.processes import kill_marked, marked
 from tests.support.waiting import until_sync
 
@@ -217,6 +219,48 @@ def test_a_test_module_can_be_the_flow_file_and_the_summary_names_unconfined_flo
     output = run_pytest(*options).stdout
     assert "3 passed" in output, output
     assert "flow.toml: " in output.partition("unconfined simulations")[2]
+
+
+# Databases
+
+CHARGE = """\
+import psycopg
+with psycopg.connect(os.environ['DATABASE_URL']) as db:
+    db.execute('create table if not exists fees (cents int); insert into fees values (5)')
+"""
+SERVICES = "[sim.services]\nDATABASE_URL = 'postgresql'\n[sim.mock.load]\nreal = true"
+
+
+@pytest.fixture
+def untouched_database(postgresql, monkeypatch):  # noqa: F811
+    url = f"postgresql://graft@/postgres?host={postgresql}"
+    monkeypatch.setenv("DATABASE_URL", url)
+    yield
+    assert os.environ["DATABASE_URL"] == url
+    with psycopg.connect(url) as database:
+        assert database.execute("select to_regclass('fees')").fetchone() == (None,)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("switch", ["", "partial"])
+def test_an_undeclared_database_is_out_of_reach(switch, untouched_database, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", switch)
+    with pytest.raises(AssertionError, match="mocked"):
+        simulate(write_flow(CHARGE), real=True, seeds=1).play()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("switch", ["", "0"])
+def test_a_flow_with_services_gets_a_disposable_database(switch, untouched_database, monkeypatch):
+    monkeypatch.setenv("GRAFT_SIM_CONFINE", switch)
+    with collect_exposures() as notices, pytest.raises(AssertionError, match=r"not safe to retry.*DATABASE_URL:fees"):
+        simulate(write_flow(CHARGE, sim=SERVICES), seeds=8).play()
+    assert bool(notices) == (switch == "0")
+
+
+def test_fault_plans_refuses_services():
+    with pytest.raises(UsageError, match="use `simulate`"):
+        fault_plans(write_flow(CHARGE, sim=SERVICES))
 
 
 # Monkeypatches
