@@ -1,8 +1,8 @@
 """Confine the module-level code of a flow with real tasks, which `graft sim` imports to compile it and to call them.
 
 A module outlives a simulated run, and so do the files that it opens. Each process therefore has one scratch view for
-all imports, below a directory that the command removes at its end. Test runners have no such directory: their modules
-outlive the simulation, and are imported as usual.
+all imports, below a directory that the command removes at its end. A test runner's own process has no such directory:
+its modules outlive the simulation, and are imported as usual.
 """
 
 from __future__ import annotations
