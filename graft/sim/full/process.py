@@ -488,7 +488,10 @@ class TrioProcess:
         value: Any = None
         with external.scope:
             if delay_us := self._shared.environment.world.steps.start_delay_us(self.id, assignment):
-                await trio.sleep(delay_us / MICRO)
+                # The simulator skips to its next callback, and would not see a deadline of Trio.
+                may_start = trio.Event()
+                self.cluster.after(delay_us, may_start.set)
+                await may_start.wait()
             try:
                 is_alive = partial(self._is_running, external)
                 value = await run_step(attempt, action, self._shared.environment, self.id, is_alive, closure)
