@@ -37,7 +37,7 @@ BREACHES = [
     ("graft/expressions/__init__.py", "import time", "pure-cores"),
     ("graft/ids.py", "import os", "pure-cores"),
     ("graft/engine/driver/orchestrator.py", "import trio", "simulated-flows"),
-    ("graft/sim/flow/world.py", "import graft.storage.store", "simulated-flows"),
+    ("graft/sim/flow/world/simulation.py", "import graft.storage.store", "simulated-flows"),
     ("dsl/graft_dsl/__init__.py", "import graft.engine", "language"),
     ("dsl/graft_dsl/__init__.py", "import graft.interfaces", "language"),
     ("graft/worker/__init__.py", "import graft_dsl", "language-users"),

@@ -195,7 +195,7 @@ def test_a_once_step_is_crashed_if_its_check_is_real(check, problem):
 
 
 def test_a_step_that_is_starting_is_not_taken_for_a_stuck_one(monkeypatch):
-    monkeypatch.setattr("graft.sim.flow.world.POLL_US", 50)
+    monkeypatch.setattr("graft.sim.flow.world.simulation.POLL_US", 50)
     assert flow("return datetime.now()", node="timeout = '1h'").baseline.status == "succeeded"
 
 

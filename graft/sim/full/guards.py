@@ -88,7 +88,10 @@ def is_library_import() -> bool:
 
 def frames_of_task(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame and its callers, up to the simulator's event loop."""
-    while frame is not None and frame.f_globals.get("__name__") not in ("trio._core._run", "graft.sim.flow.world"):
+    while frame is not None and frame.f_globals.get("__name__") not in (
+        "trio._core._run",
+        "graft.sim.flow.world.simulation",
+    ):
         yield frame
         frame = frame.f_back
 

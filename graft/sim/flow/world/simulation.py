@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 import logging
-import math
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import Factory, evolve, field, frozen
+from attrs import evolve
 
 from graft.engine import Applied, Happened, invariants
 from graft.engine.commands import Command
 from graft.engine.driver.state.reasons import display_title, plain_reason
-from graft.engine.records import NONE, UNDO, Run
+from graft.engine.records import NONE, Run
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import AbsentValue, UsageError
-from graft.expressions import ProgramCache
 from graft.ids import HOOK_MARK, StepKey
-from graft.plan import ErrorRecord, Node
-from graft.plan.actions import FailAction, PeerAction
+from graft.plan import ErrorRecord
+from graft.plan.actions import PeerAction
 from graft.plan.calls import FUNCTION_NAME, REQUEST_PREFIX
-from graft.plan.records import UNLIMITED_ATTEMPTS
 from graft.plan.sim_settings import (
     CANCEL,
     DUPLICATE_RUN,
@@ -37,29 +34,25 @@ from graft.plan.sim_settings import (
     REGION_FAULTS,
     RUN_FAULTS,
     STATE_VARIABLES,
-    Mock,
-    Simulation,
 )
 from graft.plan.validators import is_validator
 from graft.service.queries.waits import WaitInspector
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
-from graft.sim.flow.cluster import MAX_EVENTS, BootstrappedCluster, FlowCluster
+from graft.sim.flow.cluster import MAX_EVENTS, FlowCluster
 from graft.sim.flow.cooperation.calls import REORDERED, CallObserver, Mailbox
 from graft.sim.flow.cooperation.coordinator import Coordinator
-from graft.sim.flow.cooperation.interaction import Interactions, Reply
+from graft.sim.flow.cooperation.interaction import Interactions
 from graft.sim.flow.cooperation.outside_signals import OutsideSignals
 from graft.sim.flow.cooperation.waits import WaitGraph
-from graft.sim.flow.coverage import UNTIL, WHEN, FlowCoverage, Gap, sibling
+from graft.sim.flow.coverage import FlowCoverage, Gap
 from graft.sim.flow.faults import STEP_FAULTS, RunProfile, inject
-from graft.sim.flow.interfaces import NOTHING_KNOWN, FlowMember, KnownSteps, NotSimulated
-from graft.sim.flow.invariants import Finding, InvariantChecker, PlannedStep
+from graft.sim.flow.interfaces import FlowMember, NotSimulated
+from graft.sim.flow.invariants import Finding, InvariantChecker
 from graft.sim.flow.jobs import MockExecutors
-from graft.sim.flow.mock_values import ValueUsage
-from graft.sim.flow.models import ServiceModel, ServiceModels
+from graft.sim.flow.models import ServiceModels
 from graft.sim.flow.operators import Operators
 from graft.sim.flow.regions import RegionFaults
-from graft.sim.flow.review.records import Remark
 from graft.sim.flow.review.reviewer import Reviewer
 from graft.sim.flow.runs import RunReport, RunStart, SimulatedRun, display_run, duplicate
 from graft.sim.flow.steps import (
@@ -67,7 +60,6 @@ from graft.sim.flow.steps import (
     PREEMPTION,
     MockAttempt,
     MockWorker,
-    StepShape,
     error_message,
     known_name,
     task_name,
@@ -75,17 +67,17 @@ from graft.sim.flow.steps import (
 from graft.sim.flow.targeted import late_errors
 from graft.sim.flow.targeted.cancellation import Canceller
 from graft.sim.flow.targeted.selection import ASSUMPTIONS
-from graft.sim.flow.task_faults import LONGEST_OUTAGE, PERMANENT, TaskPoint, late_error
-from graft.sim.flow.variants import Variant, VariedResults
+from graft.sim.flow.task_faults import PERMANENT, TaskPoint, late_error
+from graft.sim.flow.variants import VariedResults
+from graft.sim.flow.world.records import FlowResult, FlowTrial, Scenario, TraceLine
+from graft.sim.flow.world.step_coverage import CoverageRecorder
+from graft.sim.flow.world.step_failures import StepFailures
 from graft.sim.heap import MICRO
 from graft.sim.rng import stream
-from graft.statuses import ANSWERS, AWAITING, BAD, FINAL, LOST_MEMBER, RESTARTED, SIGNAL, WARNING_PREFIX, WHEN_FALSE
+from graft.statuses import ANSWERS, AWAITING, FINAL, LOST_MEMBER, RESTARTED, SIGNAL, WARNING_PREFIX
 
 if TYPE_CHECKING:
-    from graft.sim.in_process.histories import History, Problem
-    from graft.sim.in_process.program import Program
-
-_STARTED: Final = frozenset({"running", "waiting", "succeeded"})
+    from graft.sim.in_process.histories import Problem
 
 READY_US: Final = 10_000  # readiness polling interval
 MAX_READY_US: Final = 60_000_000
@@ -93,199 +85,6 @@ POLL_US: Final = 100_000  # interval between checks for idleness and completion
 MIN_SKIP_US: Final = 300_000  # shorter idle periods are not skipped
 MAX_FLOW_US: Final = 400 * 86_400 * MICRO
 MAX_LATE_TIMERS: Final = 25  # once the main runs have finished, or a cycle has formed; more count as endless
-
-
-class CoverageRecorder:
-    """An observer of step events."""
-
-    def __init__(self, planned: Mapping[str, PlannedStep]) -> None:
-        self._planned = planned
-        self.covered = FlowCoverage()
-        self._failed = set[str]()
-
-    def step_changed(self, process: FlowMember, key: StepKey, path: str, status: str, reason: str) -> None:
-        name = known_name(path, self._planned)
-        if key[2] in (NONE, UNDO) or name not in self._planned:
-            return
-        node, level = self._planned[name].node, path.rpartition("/")[2].count("[")
-        if status in BAD and not level:
-            self._failed.add(name)
-        if status == "skipped" and reason.startswith(WHEN_FALSE):
-            self.covered.outcomes.add((name, WHEN, False))
-        elif status in _STARTED or (status == "failed" and isinstance(node.action, FailAction)):
-            self._record_start(name, node, level)
-            if node.layer(level) == "map":
-                self._record_size(process, key, name)
-            elif node.layer(level) == "loop" and status == "succeeded":
-                self.covered.outcomes.add((name, UNTIL, True))
-            elif node.repeat is not None and node.layer(level) is None and key[2] > 0:
-                self.covered.outcomes.add((name, UNTIL, False))
-
-    def _record_start(self, name: str, node: Node, level: int) -> None:
-        if node.when is not None:
-            self.covered.outcomes.add((name, WHEN, True))
-        if node.layer(level) is None and not node.action.is_task:  # a task counts once a worker starts it
-            self.covered.ran.add(name)
-
-    def _record_size(self, process: FlowMember, key: StepKey, name: str) -> None:
-        values = process.orchestrator.values
-        if (step := values.step(*key)) is not None and step.child != NONE:
-            self.covered.sizes.add((name, values.scope(key[0], step.child).total))
-
-    def finish(self, tasks: Iterable[str], real: Iterable[str]) -> FlowCoverage:
-        """Return the coverage, given the tasks that started and those that ran real code."""
-        covered = self.covered
-        covered.ran.update(tasks)
-        covered.real.update(real)
-        for name in sorted(self._failed):
-            targets = (sibling(name, rule.to) for rule in self._planned[name].node.catch)
-            covered.caught.update((name, target) for target in targets if target in covered.ran)
-        return covered
-
-
-@frozen(eq=False)
-class Scenario:
-    """The state shared by all simulations of a flow. `known` supplies outcomes that override the mocks."""
-
-    cluster: BootstrappedCluster
-    simulation: Simulation
-    planned: Mapping[str, PlannedStep]
-    usage: Mapping[str, ValueUsage]
-    starts: tuple[RunStart, ...]
-    models: Mapping[str, Callable[[], ServiceModel]]
-    programs: ProgramCache = Factory(ProgramCache)
-    known: KnownSteps = NOTHING_KNOWN
-    gated: Mapping[str, frozenset[str]] = Factory(dict)  # the steps that each approval holds back
-    slow_us: Mapping[str, int] = Factory(dict)  # the duration of a slow attempt, by step name
-    program: Program | None = None  # the code of its async flows, if it has any
-    shapes: Mapping[object, StepShape] = Factory(dict)  # of the steps that they have called so far
-    max_rounds: float = math.inf  # of calls, after which they count as endless and the simulation stops
-    racers: tuple[str, ...] = ()  # the steps that the odd seeds slow down, in turn
-    checks_replay: bool = False  # they are replayed and varied, which a unit test does not do
-    mocked: tuple[Gap, ...] = ()  # the steps whose real code cannot run
-    unchecked: tuple[Gap, ...] = ()  # the invariants that need real tasks
-    references: dict[object, Any] = Factory(dict)  # the tier's cache of runs without faults
-    setup: tuple[Command, ...] = ()  # which create the supplied runs and deployments
-    mailboxes: frozenset[Mailbox] = frozenset()  # those to which runs send messages without faults
-    should_end: bool = False  # the main runs are known to end without faults
-
-    @property
-    def is_endless(self) -> bool:
-        """True for an async flow that is not known to end."""
-        return self.program is not None and not self.should_end
-
-
-@frozen
-class FlowTrial:
-    """A seed and its faults. `only`, if set, names the faults and mock failures (`charge#2`) that are enabled."""
-
-    seed: int
-    faults: tuple[Fault, ...] = ()
-    only: frozenset[str] | None = None
-    variant: Variant | None = None  # None for the default mock values
-    mocked: tuple[Gap, ...] = ()  # further steps whose real code cannot run, which only this trial reaches
-    drawn_from: int | None = None  # the seed that stands for it in a sweep, if that is not `seed`
-    mailboxes: frozenset[Mailbox] = frozenset()  # further ones to which runs send messages in this trial
-    is_additional: bool = False  # a sweep runs it after the trial of the seed `drawn_from`
-
-    @property
-    def names(self) -> tuple[str, ...]:
-        return tuple(fault.name for fault in self.faults)
-
-    @property
-    def fails_on_purpose(self) -> bool:
-        return self.variant is not None and self.variant.fails
-
-    def takes(self, what: str) -> bool:
-        return self.only is None or what in self.only
-
-
-@frozen
-class TraceLine:
-    """A line of a trace.
-
-    Attributes:
-        at_us: The flow time since the run started.
-        who: The member, or "".
-        text: A description of the event.
-        fault: The name of the fault that was injected here, or "".
-        opens: The span that starts here on the member: an attempt id, `away` (down) or `still` (suspended).
-        closes: The span that ends here.
-        leader: The leader at that time, or "".
-        detail: The message of the error that occurred here, or "". It is not part of the trace hash.
-    """
-
-    at_us: int
-    who: str
-    text: str
-    fault: str = ""
-    opens: str = ""
-    closes: str = ""
-    leader: str = ""
-    detail: str = ""
-
-
-@frozen
-class FlowResult:
-    """The result of a simulation. With several runs, `status`, `error` and `outputs` describe the last one.
-
-    Attributes:
-        trial: The seed and its faults.
-        status: The status of the run.
-        error: A summary of its error, or "".
-        findings: The invariant violations.
-        seen: The `sometimes` and `eventually` conditions that were true at some point.
-        story: The trace.
-        fired: The number of injected faults, by kind.
-        struck: The names of the injected faults.
-        course: The steps and injection points that the run reached.
-        coverage: The steps, conditions and map sizes that the run exercised.
-        helped: The steps that needed manual intervention.
-        repeated: The steps that took effect twice and do not declare an `effect`.
-        trace_hash: A hash that is equal for identical runs.
-        events: The number of simulator events.
-        outputs: The outputs of the run, or None if it did not succeed.
-        world: The public attributes of each model.
-        symptoms: The observations on which advice is based.
-        rounds: The number of times that async flows have made calls or restarted.
-        restarts: The number of times that they have restarted.
-        locations: The source line of each of their calls, by path.
-        histories: The histories of those flows, for replays in other processes.
-        state: The fields that the run has published.
-        replies: The outcomes of the requests to it, in the order of their arrival.
-        stream: The chunks that its real tasks have emitted, without those of attempts that were repeated.
-        others: The runs that flows have started, and those from `[sim] others`, in the order of starting.
-        mailboxes: The signals and requests that runs have sent each other.
-        remarks: The observations on which the tips about cleanup, messages and the order of steps are based.
-    """
-
-    trial: FlowTrial
-    status: str
-    error: str
-    findings: tuple[Finding, ...]
-    seen: frozenset[str]
-    story: tuple[TraceLine, ...]
-    fired: Mapping[str, int]
-    struck: tuple[str, ...]
-    course: RunProfile
-    helped: tuple[str, ...]
-    repeated: tuple[str, ...]
-    trace_hash: str
-    events: int
-    outputs: Any
-    world: Mapping[str, Any]
-    coverage: FlowCoverage = Factory(FlowCoverage)
-    symptoms: frozenset[Symptom] = frozenset()
-    rounds: int = 0
-    restarts: int = 0
-    locations: Mapping[str, str] = Factory(dict)
-    histories: tuple[History, ...] = field(default=(), eq=False, repr=False)
-    state: Mapping[str, Any] = Factory(dict)
-    replies: tuple[Reply, ...] = ()
-    stream: tuple[Any, ...] = ()
-    others: tuple[RunReport, ...] = ()
-    mailboxes: frozenset[Mailbox] = frozenset()
-    remarks: tuple[Remark, ...] = ()
 
 
 class FlowWorld:
@@ -308,6 +107,7 @@ class FlowWorld:
         self.checker = InvariantChecker(
             simulation, scenario.planned, self.steps.effects, world, scenario.programs, facts, line
         )
+        self._failures = StepFailures(scenario, trial, self.operators.unblocked, self.checker.measures)
         self.fired, self.injected = Counter[str](), list[str]()
         self.steps.unrunnable = {gap.subject for gap in (*scenario.mocked, *trial.mocked)}
         self.run_fault = next((name for name in trial.names if name in RUN_FAULTS and trial.takes(name)), "")
@@ -470,40 +270,6 @@ class FlowWorld:
             if no is None:
                 self.others.runs.pop(run.start.id, None)
 
-    def _mock(self, path: str) -> Mock:
-        simulation = self.scenario.simulation
-        return simulation.mocks.get(known_name(path, simulation.results), Mock())
-
-    def _call_name(self, path: str) -> str:
-        """Return the name of a step that an async flow has created, or "" for any other."""
-        name = known_name(path, self.scenario.simulation.results)
-        return "" if self.steps.functions is None or name in self.scenario.planned else name
-
-    def _failure_for(self, path: str, number: int, *, is_endless: bool = False) -> tuple[str, str]:
-        """Return the kind and name of the fault or mock failure for an attempt, or two empty strings."""
-        if path in self.operators.unblocked:
-            return "", ""  # the operator has fixed the cause
-        disabled = {kind for kind, chance in self._mock(path).fails if not chance}
-        disabled |= {CANCEL, LATE_ERROR} if late_errors.is_disabled(self._mock(path)) else {CANCEL}
-        for fault in self.trial.faults:
-            if fault.step != path or fault.operation or number > max(1, fault.times) or fault.kind in disabled:
-                continue
-            if is_endless and number > LONGEST_OUTAGE:
-                continue
-            if self.trial.takes(fault.name):
-                return fault.kind, fault.name
-        name, mock = f"{path}#{number}", self._mock(path)
-        if mock.errors and (call := self._call_name(path)):  # a loop that catches the error must get past it
-            number = self.checker.measures.attempts(call)
-        error = mocked_failure(mock, self.trial.seed, path, number)
-        return (error, name) if error and self.trial.takes(name) else ("", "")
-
-    def _retries_forever(self, node: Node) -> bool:
-        """Return whether a step has unlimited attempts, and neither it nor the run has a deadline to end them."""
-        if node.retry is None or node.retry.attempts != UNLIMITED_ATTEMPTS:
-            return False
-        return node.total_timeout_ms is None and self.scenario.cluster.graph.plan.root.timeout_ms is None
-
     def _cancelling(self, fault: Fault, run_id: str, moment: str) -> None:
         run = next(run for run in self.all_runs if run.start.id == run_id)
         self.fired[CANCEL] += 1
@@ -516,7 +282,7 @@ class FlowWorld:
             return
         self.canceller.attempt_started(attempt)
         is_attached = assignment.undoes_key or assignment.is_check or HOOK_MARK in assignment.run_id
-        if not is_attached and late_errors.can_fail_late(assignment.node, self._mock(attempt.path)):
+        if not is_attached and late_errors.can_fail_late(assignment.node, self._failures.mock(attempt.path)):
             self._late_errors[late_error(attempt.path)] = None
 
     def _targets(self) -> Iterator[TaskPoint]:
@@ -555,10 +321,10 @@ class FlowWorld:
         self.checker.check_invariants()
         self._note_targets(attempt)
         self.review.attempt_started(attempt)
-        is_endless = self._retries_forever(attempt.assignment.node)
+        is_endless = self._failures.retries_forever(attempt.assignment.node)
         if is_endless and attempt.number > PERMANENT:
             self._stop_at_limit(f"`{path}` has failed {PERMANENT:,} times, and has unlimited attempts")
-        failure, fault = self._failure_for(path, attempt.number, is_endless=is_endless)
+        failure, fault = self._failures.for_attempt(path, attempt.number, is_endless=is_endless)
         if not failure:
             return ""
         self.fired[failure if failure in (*STEP_FAULTS, LATE_ERROR) else "step_error"] += 1
@@ -743,7 +509,7 @@ class FlowWorld:
         return True
 
     def _schedule_answer(self, process: FlowMember, key: StepKey, path: str) -> None:
-        failure, fault = self._failure_for(path, 1)
+        failure, fault = self._failures.for_attempt(path, 1)
         if failure == NO_ANSWER:
             self.others.withheld.add(key)
         if failure:
@@ -1133,7 +899,7 @@ class FlowWorld:
     def _mocked_by_default(self) -> Iterator[str]:
         simulation = self.scenario.simulation
         for name, node in () if simulation.runs_all else self.steps.effects.nodes.items():
-            if node.kind in REAL_KINDS and self._mock(name).real is None and not is_validator(node.name):
+            if node.kind in REAL_KINDS and self._failures.mock(name).real is None and not is_validator(node.name):
                 yield name
 
     def _result(self) -> FlowResult:
@@ -1195,18 +961,6 @@ class FlowWorld:
             mailboxes=frozenset(self.others.calls.mailboxes),
             remarks=self.review.remarks,
         )
-
-
-def mocked_failure(mock: Mock, seed: int, path: str, number: int) -> str:
-    """Return the error that `[sim.mock]` assigns to an attempt (numbered from 1), or ""."""
-    if number <= len(mock.errors):
-        return mock.errors[number - 1]
-    draw = stream(seed, "fails", path, number).below(1_000_000)
-    for kind, chance in mock.fails:
-        draw -= round(chance * 1_000_000)
-        if draw < 0:
-            return kind
-    return ""
 
 
 def _summarize_error(error: ErrorRecord) -> str:
