@@ -2,6 +2,7 @@
 
 import django
 from django.conf import settings
+from django.core.mail import DNS_NAME
 from django.core.management import call_command
 from django.db import connections
 
@@ -18,6 +19,7 @@ from news.models import Issue, Subscriber  # noqa: E402
 
 
 def set_up():
+    DNS_NAME._fqdn = "example.com"  # Django would look it up for the id of a message.
     call_command("migrate")
     Subscriber.objects.create(pk=1, email="ada@example.com")
     Issue.objects.create(pk=1, subject="Hello")

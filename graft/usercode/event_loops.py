@@ -165,8 +165,11 @@ _code_names = functools.lru_cache(maxsize=4096)(CodeNames)
 
 
 @functools.lru_cache(maxsize=4096)
-def uses_asyncio(function: PythonFunction, base: Path, event_loop: str) -> bool:
-    """Return whether a task runs on asyncio rather than Trio, given its node's `event_loop`."""
+def uses_asyncio(function: PythonFunction, base: Path, event_loop: str, *, is_in_app: bool = False) -> bool:
+    """Return whether a task runs on asyncio rather than Trio, given its node's `event_loop`.
+
+    The loop of an app is asyncio, unless its tasks need Trio.
+    """
     if event_loop != "auto":
         return event_loop == "asyncio"
     package = package_of(function)
@@ -176,6 +179,8 @@ def uses_asyncio(function: PythonFunction, base: Path, event_loop: str) -> bool:
         return "trio" not in scan.loops
     if not scan.awaits:
         return False
+    if is_in_app:
+        return True
     loops = {"asyncio"} if scan.prefers_asyncio else set()
     for namespace in scan.namespaces.values() if scan.portable else ():
         for value in list(namespace.values()):

@@ -1,5 +1,6 @@
 """A pass says what it is worth: the real tasks, those that were never reached, fakes and invented values."""
 
+import functools
 import json
 import socket
 import sys
@@ -98,7 +99,7 @@ def test_every_report_says_that_no_task_ran(needs_server, option):
     record = json.loads(out.splitlines()[-1])
     assert record["coverage"]["tasks"] == {"real": 0, "of": 1}
     assert record["not_tested"] == ["--real had to mock every task that it reached: `profile`"]
-    assert '@flow(sim={"services": {"DATABASE_URL"' in out.replace('\\"', '"') or option == "--seed=0"
+    assert any("[sim.services]" in gap["hint"] for gap in record["coverage"]["gaps"])
     assert 'failures="1"' in Path("sim.xml").read_text()
     for file in ("sim.xml", "sim.html"):
         assert "could not run the tasks; 0 of 1 task ran for real" in Path(file).read_text()
@@ -280,6 +281,41 @@ def test_a_failure_of_real_code_is_not_blamed_on_invented_values():
     message, hint = failure_of(source, real=True)
     assert "invented" not in message + hint
     assert '{"divide": {"real": False}}' in hint
+
+
+# Libraries and apps
+
+
+def test_a_library_may_keep_the_thread_function_of_an_earlier_run():
+    source = """
+    import trio
+    @task
+    async def work():
+        await vars(functools).setdefault("_run_sync", trio.to_thread.run_sync)(int)
+    @flow
+    async def main(): await work()
+    """
+    try:
+        report, _ = assess(source, real=True)
+    finally:
+        vars(functools).pop("_run_sync", None)
+    assert report.tasks == {"real": 1, "of": 1}
+
+
+def test_the_async_task_of_an_app_runs_on_asyncio_and_its_threads_have_no_loop():
+    source = """
+    import asyncio
+    async def query(): assert await asyncio.to_thread(asyncio._get_running_loop) is None
+    # Like Django's ORM, this does not show which loop it needs.
+    library = functools.partialmethod(query)
+    app = graft.App("judged")
+    @task
+    async def work():
+        await library.func()
+    @app.flow
+    async def main(): await work()
+    """
+    assert assess(source, real=True)[0].tasks == {"real": 1, "of": 1}
 
 
 # Errors of a flow's function

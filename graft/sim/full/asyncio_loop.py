@@ -37,6 +37,16 @@ class _OrderedSelector(selectors.SelectSelector):
         return sorted(super().select(timeout), key=lambda event: order.index(event[0].fd))
 
 
+def _outside_loop(function: Callable[..., Any], *args: Any) -> Any:
+    """Call the function of a simulated thread. A real thread has no running loop, which Django's ORM checks."""
+    loop = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        return function(*args)
+    finally:
+        asyncio._set_running_loop(loop)
+
+
 class VirtualLoop(StepLoop):
     """A loop that uses Trio's clock and the simulated threads."""
 
@@ -63,7 +73,7 @@ class VirtualLoop(StepLoop):
         return trio.current_time()
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        return super().run_in_executor(None, call_blocking, func, *args)
+        return super().run_in_executor(None, _outside_loop, call_blocking, func, *args)
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         if ServiceRun.current is not None and isinstance(task := getattr(callback, "__self__", None), asyncio.Task):

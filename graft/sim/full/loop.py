@@ -202,6 +202,9 @@ def deterministic_trio(
             cluster.after(max(0, int(deadline * MICRO) + 1 - cluster.now_us), lambda: None)
 
     async def run_sync(*args: Any, **kwargs: Any) -> Any:
+        # A library that was imported during this run, such as AnyIO, keeps this function for later runs.
+        if trio.to_thread.run_sync is not run_sync:
+            return await trio.to_thread.run_sync(*args, **kwargs)
         if in_step.get():  # nor is the run idle while a task waits for a thread
             cluster.after(MAX_START_US, lambda: None)
         return await threads.run_sync(call_blocking, *args, **kwargs)

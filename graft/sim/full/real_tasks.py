@@ -75,7 +75,10 @@ async def run_step(
         if isinstance(action, PythonAction):
             with importing(attempt.assignment.path) as imported:
                 function = closure or _resolve(attempt, action, environment)
-            on_asyncio = function.is_async and uses_asyncio(function, attempt.assignment.base, action.event_loop)
+            is_in_app = bool(environment.world.scenario.simulation.app)
+            on_asyncio = function.is_async and uses_asyncio(
+                function, attempt.assignment.base, action.event_loop, is_in_app=is_in_app
+            )
     call = await environment.start_call(attempt.assignment, member, is_host_alive)
     with environment.enter(call, imported) as view:
         _relocate(attempt, view)

@@ -39,6 +39,7 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.guards import LIBRARIES, is_library_import, user_frames
 from graft.sim.full.http.messages import Sender
+from graft.sim.full.protection import SERVICES_HINT
 from graft.sim.full.scratch import MAX_COPY_BYTES, ScratchView
 from graft.sim.in_process.nondeterminism import TaskSources, task_sources
 from graft.sim.patches import Replacement, patched
@@ -54,10 +55,6 @@ JOIN_SECONDS: Final = 1.0  # background work that takes longer is still blocked,
 HINT: Final = (
     f"the operation was blocked: a real task may write only to relative paths (up to {MAX_COPY_BYTES >> 20} MiB) and "
     "`tempfile`, and may start programs only with --real"
-)
-NETWORK_HINT: Final = (
-    "a real task may not use the network: declare the variable that holds the address of a PostgreSQL or Redis server, "
-    'as in [sim.services] DATABASE_URL = "postgresql", or route HTTP requests with [sim.http]'
 )
 PROGRAM_EVENTS: Final = ("subprocess.Popen", "os.system")
 
@@ -294,7 +291,7 @@ class _Confinement:
             return
         if self.call is not None:
             self.call.check_alive()
-        self.sandbox.block(self.step, operation, NETWORK_HINT if event.startswith(("socket.", "http.")) else HINT)
+        self.sandbox.block(self.step, operation, SERVICES_HINT if event.startswith(("socket.", "http.")) else HINT)
 
 
 def _is_subprocess(event: str) -> bool:

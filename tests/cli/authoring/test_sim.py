@@ -89,7 +89,7 @@ def test_correct_flow_has_no_violations(graft: Graft) -> None:
     result = graft("sim", str(EXAMPLES / "hello"), "--seeds", "20")
     assert (result.code, result.err) == (0, "")
     assert "20 runs in " in result.out
-    assert "no violations: all invariants held in every run; 0 of 2 tasks ran for real\n" in result.out
+    assert "no violations: all invariants held in every run; 0 of 3 tasks ran for real\n" in result.out
 
 
 def test_json_and_junit_output(graft: Graft, tmp_path: Path) -> None:
@@ -116,7 +116,7 @@ def test_every_fault_is_tried_and_counted(graft: Graft, tmp_path: Path) -> None:
     clean = graft("sim", CHARGE.replace(".toml", ".fixed.toml"), *words[2:])
     assert (clean.code, clean.out.splitlines()[-1]) == (
         0,
-        "2 step failures, 2 pairs: all survived",
+        "2 step failures, 2 pairs: all survived; 0 of 1 task ran for real",
     )  # the check's reply can be lost too
     summary = json.loads(graft(*words, "--json").out.splitlines()[-1])
     assert summary["explored"] == {"step_failures": {"tried": 2, "of": 2}, "pairs": {"tried": 1, "of": 1}}

@@ -15,7 +15,7 @@ from graft.formatting import join_names
 from graft.plan.calls import is_async
 from graft.plan.sim_settings import mock_table
 from graft.sim.flow.mock_values import is_unconstrained
-from graft.sim.flow.steps import task_name
+from graft.sim.flow.steps import known_name, task_name
 from graft.sim.flow.world import FlowResult, Scenario
 
 MAX_NAMED: Final = 3  # of the invented values
@@ -47,8 +47,10 @@ def _hints(scenario: Scenario, result: FlowResult, steps: Sequence[str], params:
         if name in result.coverage.unrunnable:
             yield from (f"{gap.text}\n{gap.hint}" for gap in gaps if gap.subject == name)
         yield f"supply {result.coverage.invented[name]}: {mock_table(name)} returns = …"
-    if steps and result.coverage.real and _UNRESTORABLE.match(result.error):
-        yield f"a value such as a DataFrame must come from a real task: {mock_table(steps[0])} real = true"
+    if result.coverage.real and _UNRESTORABLE.match(result.error):
+        started = (known_name(path, scenario.simulation.results) for path in result.course.steps)
+        if mocked := [name for name in started if name not in result.coverage.real]:
+            yield f"a value such as a DataFrame must come from a real task: {mock_table(mocked[-1])} real = true"
     if params or " in `params." in result.error:
         yield f"set the params: [sim] params = {{ {', '.join(f'{name} = …' for name in params or ['NAME'])} }}"
     for name in sorted(result.coverage.raised):
