@@ -145,8 +145,8 @@ def test_an_undo_that_changes_a_fake_has_done_its_work():
 @pytest.mark.release
 def test_a_step_that_raises_after_its_effect_is_not_undone():
     module = "@task\ndef half() -> None:\n    Path('half').touch()\n    raise ValueError"
-    simulator = simulator_of("await half().undo(confirm)", module)
-    assert "tip skipped_undo: `half` raised after its effect, so its undo did not run" in review(simulator, "none")
+    simulator = simulator_of("try:\n    await read()\nexcept Exception:\n    await half().undo(confirm)", module)
+    assert review(simulator, "read:step_error").startswith("tip skipped_undo: `half` raised after its effect")
 
 
 @pytest.mark.release
@@ -383,5 +383,5 @@ STAMP = "@task\ndef stamp(cents: int) -> None:\n    Path(f'{cents}').write_text(
 def test_the_outcome_depends_on_the_order_of_steps(body, module, expected):
     result = review(simulator_of(body, module, faults=["task_crash"]))
     assert expected in result
-    assert all(line.startswith("tip interleaving") for line in result.splitlines())
+    assert all(line.startswith("tip interleaving") for line in result.splitlines()), result
     assert bool(result) == bool(expected)
