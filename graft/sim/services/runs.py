@@ -27,7 +27,7 @@ from graft.sim.full.tables import Table
 from graft.sim.heap import MICRO
 from graft.sim.services.links import Activity, Link, Sender, local_port
 from graft.sim.services.proxy import Proxy
-from graft.sim.services.senders import BlockingSender, CoroutineSender, Pausable, start_tracing
+from graft.sim.services.senders import MAX_ERRORS, BlockingSender, CoroutineSender, Pausable, start_tracing
 
 T = TypeVar("T")
 
@@ -154,7 +154,11 @@ class ServiceRun(trio.abc.Instrument):
     def release(self, call: TaskCall) -> None:
         """Roll back the transactions of a crashed call, and release its locks."""
         self._settle()
-        self._release([link for link in list(self._traffic.links) if getattr(link.sender, "call", None) is call])
+        links = [link for link in list(self._traffic.links) if getattr(link.sender, "call", None) is call]
+        if call.refusals > MAX_ERRORS:  # its thread was abandoned inside the driver
+            for link in links:
+                link.cut()
+        self._release(links)
 
     def _release(self, links: list[Link]) -> None:
         for link in links:
@@ -162,7 +166,7 @@ class ServiceRun(trio.abc.Instrument):
         self._proxy.release(links)
         for link in links:
             # Its driver would otherwise keep believing that it is in a transaction.
-            if link in self._shared and link.activity is Activity.RECEIVING:
+            if link in self._shared and link in self._traffic.links and link.activity is Activity.RECEIVING:
                 self._roll_back(self._shared[link])
         self._settle()
 

@@ -25,6 +25,7 @@ from graft.sim.full.guards import frames_of_task, is_user_frame
 from graft.sim.services.links import Activity, Link, Verdict
 
 MAX_REQUESTS: Final = 100_000  # of one call, after which it counts as endless
+MAX_ERRORS: Final = 2 * MAX_REFUSALS  # for a dead task that is not traced, and so cannot be abandoned outside its driver
 MAX_STEP_SECONDS: Final = 5.0  # in real time, for a coroutine to suspend after it has sent a request
 _WRAPPERS: Final = ("coroutine_wrapper", "async_generator_asend", "async_generator_athrow")
 
@@ -68,16 +69,17 @@ class BlockingSender:
             return Verdict.PROCEED
         self.call.is_killed = True
         self._scheduler.defer(partial(self.call.strike, effect.describe_crash(mode)))
-        _raise_killed(frames, events=("exception", "line"))
+        _raise_killed(self.call, frames, events=("exception", "line"))
         return Verdict.CRASH_BEFORE if mode == CRASH else Verdict.CRASH_AFTER
 
     def refuse(self) -> bool:
         # The task may be unwinding already. Raising at its next line could skip an `__exit__`, and so leak a lock.
-        _raise_killed([frame for frame in self._user_frames() if frame.f_trace is None], events=("exception",))
+        frames = [frame for frame in self._user_frames() if frame.f_trace is None]
+        _raise_killed(self.call, frames, events=("exception",))
         self.call.refusals += 1
-        if self.call.refusals > MAX_REFUSALS:
+        if self.call.refusals > MAX_ERRORS:
             self._abandon()
-        return self.call.refusals <= MAX_REFUSALS
+        return self.call.refusals <= MAX_ERRORS
 
     def pause(self, link: Link) -> None:
         self.call.requests += 1
@@ -202,7 +204,7 @@ def _awaiting_frames(awaitable: Any) -> Iterator[FrameType]:
             return
 
 
-def _raise_killed(frames: list[FrameType], events: tuple[str, ...]) -> None:
+def _raise_killed(call: TaskCall, frames: list[FrameType], events: tuple[str, ...]) -> None:
     """Raise `Killed` at the first of these trace events in one of the frames."""
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
@@ -213,7 +215,13 @@ def _raise_killed(frames: list[FrameType], events: tuple[str, ...]) -> None:
             armed.f_trace = None
         if event == "exception" and argument[0] is Killed:
             return None
+        sys.setprofile(resume_tracing)  # Python disables a trace function that raises
+        call.check_alive()  # which abandons a thread that keeps catching the exception
         raise Killed
+
+    def resume_tracing(*_: object) -> None:
+        sys.setprofile(None)
+        start_tracing(call)
 
     for frame in frames:
         frame.f_trace = trace
