@@ -25,7 +25,9 @@ from graft.sim.full.guards import frames_of_task, is_user_frame
 from graft.sim.services.links import Activity, Link, Verdict
 
 MAX_REQUESTS: Final = 100_000  # of one call, after which it counts as endless
-MAX_ERRORS: Final = 2 * MAX_REFUSALS  # for a dead task that is not traced, and so cannot be abandoned outside its driver
+MAX_ERRORS: Final = (
+    2 * MAX_REFUSALS
+)  # for a dead task that is not traced, and so cannot be abandoned outside its driver
 MAX_STEP_SECONDS: Final = 5.0  # in real time, for a coroutine to suspend after it has sent a request
 _WRAPPERS: Final = ("coroutine_wrapper", "async_generator_asend", "async_generator_athrow")
 

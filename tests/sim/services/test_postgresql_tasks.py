@@ -1,9 +1,11 @@
 """Real tasks that use PostgreSQL through the proxy."""
 
+import gc
 import re
 import socket
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from textwrap import dedent, indent
 
@@ -14,11 +16,12 @@ from graft.sim.flow.interfaces import NotSimulated
 from graft.sim.flow.world import FlowTrial
 from graft.sim.full.imports import confined_imports
 from graft.sim.services.servers import provide_servers
-from tests.sim.real_flows import simulator_of, small_working_directory  # noqa: F401
+from tests.sim.real_flows import simulator_of, small_working_directory, sweep_tasks  # noqa: F401
 from tests.support.forking import graft_command
 from tests.support.matrices import release_unless
 
-pytestmark = pytest.mark.slow
+# A crashed task does not close its connections.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
 HEADER = """\
 import asyncio, os, time, psycopg
@@ -92,8 +95,8 @@ DRIVERS = {
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with provide_servers((("DATABASE_URL", "postgresql"),), tmp_path_factory.getbasetemp().parent.parent):
+def server():
+    with provide_servers((("DATABASE_URL", "postgresql"),), Path(tempfile.gettempdir(), "scratch")):
         yield
 
 
@@ -111,6 +114,7 @@ def shop(server, monkeypatch):
         for value in vars(sys.modules.pop("shop", sys)).values():
             if type(value).__module__.startswith("psycopg") and hasattr(value, "fileno"):
                 value.close()
+    gc.collect()
 
 
 def write_flow(body, module="", *, node="", sim=""):
@@ -118,7 +122,8 @@ def write_flow(body, module="", *, node="", sim=""):
         pytest.importorskip("psycopg2" if "psycopg2" in module else "asyncpg")
     keyword = "async def" if "await " in body else "def"
     Path("shop.py").write_text(f"{HEADER}{module}\n{keyword} load(ctx):\n{indent(dedent(body), '    ')}\n")
-    Path("flow.toml").write_text(FLOW.format(node=node, sim=sim))
+    event_loop = "event_loop = 'asyncio'\n" if "AsyncConnection" in body else ""
+    Path("flow.toml").write_text(FLOW.format(node=event_loop + node, sim=sim))
 
 
 def commit_line():
@@ -215,14 +220,11 @@ def state():
 
 @pytest.mark.release
 def test_transact_passes(shop):
-    body = f"""
-        with psycopg.connect(URL) as db:
-            transact(ctx, db, lambda db: db.execute("{UNSAFE}").rowcount)
-    """
-    simulator = shop(body, "from graft.database import transact")
-    points = [point.fault.name for point in simulator.baseline.task_points]
-    assert {"load:crash@1", "load:after@1"} <= set(points)
-    assert [replay(simulator, point) for point in points] == [""] * len(points)
+    module = f'from graft.database import transact\ndef sell(db):\n    db.execute("{UNSAFE}")'
+    simulator = shop("with psycopg.connect(URL) as db:\n    transact(ctx, db, sell)", module)
+    sweep = sweep_tasks(simulator)
+    assert {"load:crash@1", "load:after@1"} <= sweep.coverage.task_faults
+    assert not sweep.findings
 
 
 INCREMENT = {
