@@ -17,6 +17,8 @@ from graft.sim.services.redis.state import open_database
 from tests.support.programs import find_program
 from tests.support.waiting import pause_sync, until_sync
 
+pytestmark = pytest.mark.slow
+
 START = 1_800_000_000
 
 
@@ -83,7 +85,7 @@ def task():
     return FakeTask()
 
 
-@pytest.fixture(params=[2, 3])
+@pytest.fixture(params=[pytest.param(2, marks=pytest.mark.release), 3])
 def connect(request, database, task):
     """Return a function that opens a client with one connection, in either version of the protocol."""
     traffic = Traffic()
@@ -176,6 +178,7 @@ def test_watch_sees_another_write_and_an_expiry(connect, task):
                 pipeline.set("b", 1).execute()
 
 
+@pytest.mark.release
 def test_a_pipeline_may_exceed_the_buffers_of_the_sockets(client):
     pipeline = client.pipeline(transaction=False)
     for _ in range(20):
@@ -208,8 +211,9 @@ EXPIRIES = {
 }
 
 
-def test_keys_expire_in_virtual_time(client, task):
+def test_keys_expire_in_virtual_time(client, database, task):
     for name, set_expiry in EXPIRIES.items():
+        database.reset()
         task.now = START
         client.set("a", 1)
         set_expiry(client)
@@ -249,8 +253,16 @@ def test_the_time_and_the_ids_of_streams_are_virtual(client, task):
     assert client.time() == (START, 0)
     assert client.eval("return redis.call('TIME')[1]", 0) == str(START)
     assert client.xadd("events", {"a": "*"}, maxlen=5) == f"{START}000-0"
-    task.now -= 1
-    assert client.xadd("events", {"a": "*"}) == f"{START}000-1"
+    client.xadd("events", {"a": "*"}, id=f"{START}500-0")
+    assert client.xadd("events", {"a": "*"}) == f"{START}500-1"
+
+
+def test_a_clock_that_is_set_back_does_not_extend_a_lease(client, task):
+    client.set("a", 1, ex=60)
+    task.now -= 86_400
+    assert client.ttl("a") == 60
+    task.now += 60
+    assert not client.exists("a")
 
 
 def test_errors_in_scripts_keep_their_meaning(client):

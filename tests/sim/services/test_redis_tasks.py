@@ -158,7 +158,7 @@ def test_leftover_keys_that_expire_are_no_finding(shop, body):
 @pytest.mark.release
 def test_keys_that_expire_are_a_gap_unless_they_are_ignored(shop):
     simulator = shop("R.setex('cache:a', 600, 1)\nR.setex('daily', 600, 1)", sim="ignore = ['REDIS_URL:cache:*']")
-    gaps = [gap.text for gap in simulator.baseline.covered.gaps if "expiry" in gap.text]
+    gaps = [gap.text for gap in simulator.baseline.coverage.gaps if "expiry" in gap.text]
     assert gaps == ["keys with an expiry time, such as REDIS_URL:daily, were not compared"]
 
 

@@ -156,7 +156,7 @@ class RedisProtocol:
 
     def _forward(self, name: str, command: Command) -> tuple[Any, bytes]:
         with self._database.lock:
-            reply, data = self._server.exchange(self._translate(name, command, self._database.expire()))
+            reply, data = self._server.exchange(self._translate(name, command, self._database.advance()))
             refused = self._database.collect_messages()
         self._track(name, command, has_failed=isinstance(reply, ErrorReply))
         for what in refused:

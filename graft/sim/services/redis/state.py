@@ -87,6 +87,8 @@ class RedisDatabase:
         self.writes = 0
         self.lock = threading.RLock()
         self._variable = variable
+        self._latest_ms = 0
+        self._ahead_ms = 0
         self._next_deadline_ms = math.inf
         self._published: dict[bytes, list[bytes]] = {}
         self._sockets = ExitStack()
@@ -133,9 +135,18 @@ class RedisDatabase:
 
     # For the protocol
 
-    def expire(self) -> int:
-        """Delete the keys whose deadline has passed. Return the virtual time, in milliseconds."""
-        now_ms = int(self.clock() * 1000)
+    def advance(self) -> int:
+        """Bring the server up to the virtual time, and return its time in milliseconds.
+
+        It stands for another machine, so its clock does not follow that of the tasks when a fault sets that back.
+        """
+        self._ahead_ms = max(self._ahead_ms, self._latest_ms - int(self.clock() * 1000))
+        self._latest_ms = self._expire()
+        return self._latest_ms
+
+    def _expire(self) -> int:
+        """Delete the keys whose deadline has passed, and return the server's time."""
+        now_ms = int(self.clock() * 1000) + self._ahead_ms
         if now_ms >= self._next_deadline_ms:
             remaining = self._call("EVAL", _EXPIRE, 0, now_ms + virtual.OFFSET_MS)
             self._next_deadline_ms = min(remaining, default=math.inf) - virtual.OFFSET_MS
@@ -161,6 +172,7 @@ class RedisDatabase:
         with self.lock:
             self._marked_keys = self._call("EVAL", _DUMP, 0)
             self._marked_functions = self._call("FUNCTION", "DUMP")
+            self._start_run()
 
     def reset(self) -> None:
         with self.lock:
@@ -169,8 +181,13 @@ class RedisDatabase:
             for db, key, expiry_ms, value in self._marked_keys:
                 self._call("SELECT", db)
                 self._call("RESTORE", key, expiry_ms, value, "ABSTTL")
-            self._published.clear()
-            self._next_deadline_ms = 0
+            self._start_run()
+
+    def _start_run(self) -> None:
+        self._published.clear()
+        self._latest_ms = 0
+        self._ahead_ms = 0
+        self._next_deadline_ms = 0  # It is unknown, so the next command looks for it.
 
     # Reading
 
@@ -197,7 +214,7 @@ class RedisDatabase:
     def _keys(self) -> list[_Key]:
         keys = []
         with self.lock:
-            self.expire()
+            self._expire()
             for db, key, expiry_ms, type_name in sorted(self._call("EVAL", _LIST, 0)):
                 type_ = _TYPES.get(type_name, _MODULE_TYPE)
                 self._call("SELECT", db)
