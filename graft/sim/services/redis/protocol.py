@@ -19,7 +19,7 @@ from graft.sim.services.redis.state import RedisDatabase
 
 MIN_POLL_SECONDS: Final = 0.02
 POLL_GROWTH: Final = 0.25  # the interval between the attempts of a blocking command, as a share of the wait so far
-FOREVER_SECONDS: Final = 3600  # after which a blocking command without a timeout fails
+FOREVER_SECONDS: Final = 600  # after which a blocking command without a timeout fails
 
 _UNSUPPORTED_HINT: Final = "replace that call with a fake in [sim] setup"
 _CRASHED: Final = b"-ERR the task has crashed\r\n"
