@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote as quote_url
@@ -27,6 +28,20 @@ _SESSION: Final = f"""
     set client_min_messages = error; set lock_timeout = '{LOCK_SECONDS}s'; set row_security = off; set jit = off
 """
 _VACUUM: Final = "vacuum pg_class, pg_attribute, pg_type, pg_depend, pg_constraint, pg_index, pg_attrdef, pg_trigger"
+
+_IS_EXCLUSIVE: Final = """
+    locktype = 'relation' and mode = 'AccessExclusiveLock'
+    and database = (select oid from pg_database where datname = current_database())
+"""
+_SEQUENCES: Final = f"""
+    select c.oid::regclass::text as name, pg_sequence_last_value(c.oid) as last_value, seqincrement
+    from pg_sequence join pg_class c on c.oid = seqrelid
+    where {USER_RELATION} and c.oid not in (select relation from pg_locks where {_IS_EXCLUSIVE})
+"""
+_ADVANCE: Final = f"""
+    select setval(name, value) from unnest(%s::text[], %s::bigint[]) as target (name, value)
+    join ({_SEQUENCES}) s using (name) where last_value is null or sign(value - last_value) = sign(seqincrement)
+"""
 
 # A generated column takes its values from a sequence, or is a primary key that defaults to a UUID.
 _TABLES: Final = f"""
@@ -63,9 +78,8 @@ _TABLES: Final = f"""
             where conrelid = t.oid
         ),
         exists (
-            select from pg_locks join pg_database d on d.oid = database
-            where datname = current_database() and mode = 'AccessExclusiveLock'
-            and (relation = t.oid or relation in (select relid from pg_partition_tree(t.oid)))
+            select from pg_locks where {_IS_EXCLUSIVE}
+            and (relation = t.oid or relation in (select inhrelid from pg_inherits where inhparent = t.oid))
         )
     from tables t order by label
 """
@@ -157,6 +171,20 @@ class PostgresqlDatabase:
                 hint="commit that transaction before the task or `setup` returns",
             )
         return self._last_read[name]
+
+    def read_sequences(self) -> dict[str, int]:
+        """Return the last value of each sequence that has been used."""
+        with explained(f"read the sequences of {self._variable}"):
+            return dict(
+                self._connection.execute(
+                    f"select name, last_value from ({_SEQUENCES}) s where last_value is not null"
+                ).fetchall()
+            )
+
+    def advance_sequences(self, values: Mapping[str, int]) -> None:
+        """Skip the values up to those that `read_sequences` has returned in another run."""
+        with explained(f"advance the sequences of {self._variable}"):
+            self._connection.execute(_ADVANCE, [list(values), list(values.values())])
 
     def close(self) -> None:
         self._connection.close()
