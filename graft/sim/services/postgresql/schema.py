@@ -9,6 +9,7 @@ test server may not have. That is detected, and reported.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from attrs import frozen
@@ -65,6 +66,8 @@ _SETTINGS: Final = """
     where datname = current_database() and setrole = 0
 """
 
+_CONSTRAINT: Final = re.compile(r'((?:"[^"]*")+|\w+) on (.+)', re.DOTALL)  # as the catalog names one
+
 _DROP_KEYWORDS: Final = {
     "composite type": "type",
     "statistics object": "statistics",
@@ -88,7 +91,7 @@ class DatabaseObject(NamedTuple):
         if self.kind == "large object":
             return f"select lo_unlink({self.oid})"
         if self.kind == "table constraint":
-            constraint, _, table = self.name.rpartition(" on ")
+            ((constraint, table),) = _CONSTRAINT.findall(self.name)
             return f"alter table if exists {table} drop constraint if exists {constraint} cascade"
         if self.kind in _DEPENDENT_KINDS or self.kind.startswith("publication ") or " of " in self.kind:
             return ""
