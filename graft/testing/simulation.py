@@ -205,7 +205,7 @@ class simulate:
         next_seed = partial(next, self._seeds(), None)
         check = partial(_check_claim, claim)
         # With services, modules must be imported anew: those of this process may have connected to real databases.
-        services = () if self.tier == CORE else declared_services(sweep.flow)
+        services = () if self.tier == CORE else declared_services(sweep.flow, may_import=self.real)
         if services or (self.real and os.environ.get(SWITCH) != "0"):
             run = partial(sweep.run_without, Monkeypatches.find())
             return call_confined(run, [next_seed, check, report_exposure], services)

@@ -1,27 +1,38 @@
 """The declarations that a simulation needs before it imports any of the user's code.
 
 Compiling a flow imports its modules, which may open files and connections. So the confinement and the servers must be
-in place earlier, and the flow's file is read as text. The compiled flow has the last word: the driver restarts if it
-has unexpected real tasks, and `check_services` refuses unexpected services.
+in place earlier, and the flow's source is read instead. If that computes its `sim` settings, a *probe* compiles it: a
+confined subprocess in which no variable leads to a real database.
+
+The compiled flow has the last word: the driver restarts if it has unexpected real tasks, and `check_services` refuses
+unexpected services.
 """
 
 from __future__ import annotations
 
-import ast
+import json
+import os
 import re
-import tomllib
-from collections.abc import Iterator
-from contextlib import suppress
+import subprocess
+import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from graft.app.flows.loading import compile_flow
 from graft.app.flows.python_flows import python_target
-from graft.errors import UsageError
-from graft.plan.sim_settings import SERVICES, Services, is_service_variable
-from graft.syntax_trees import parse_module
+from graft.app.simulation.service_literals import read_services
+from graft.errors import GraftError, UsageError
+from graft.plan.sim_settings import Services, is_service_variable
 from graft.usercode.importer import source_of
 
+UNREACHABLE: Final = "/not-provided-until-sim-services-is-known"  # the path of a socket, which drivers' errors show
+LITERAL_HINT: Final = (
+    'write the declaration as a literal, as in `@flow(sim={"services": {"DATABASE_URL": "postgresql"}})`, '
+    "so that its server can start before any module is imported"
+)
 _REAL: Final = re.compile(rb"""(?m)^[^#\n]*\breal["']?\s*[=:]\s*[Tt]rue""")
+_SERVICE_SCHEME: Final = re.compile(r"(postgres(ql)?|rediss?)(\+\w+)?(?=://)")
+_PROBE: Final = f"import sys; from {__name__} import _run_probe; _run_probe(*sys.argv[1:])"
 
 
 def declares_real_tasks(flow: str) -> bool:
@@ -29,56 +40,58 @@ def declares_real_tasks(flow: str) -> bool:
     return _REAL.search(_read_source(flow)) is not None
 
 
-def declared_services(flow: str) -> Services:
-    """Return the `[sim.services]` of a TOML flow, or those that are literals in the file of a Python flow."""
-    source = _read_source(flow)
-    tables: list[object] = []
-    with suppress(SyntaxError, ValueError, RecursionError, AttributeError):  # the compiler reports these
-        if python_target(flow) is None:
-            tables.append(tomllib.loads(source.decode("utf-8-sig")).get("sim", {}).get("services"))
-        else:
-            tables.extend(_service_literals(parse_module(source)))
-    services = {
-        variable: kind
-        for table in tables
-        if isinstance(table, dict)
-        for variable, kind in table.items()
-        if kind in SERVICES and isinstance(variable, str) and is_service_variable(variable)
-    }
-    return tuple(sorted(services.items()))
+def declared_services(flow: str, *, may_import: bool = False) -> Services:
+    """Return the `[sim.services]` of a flow. Computed ones are found only with `may_import`. Raises `UsageError`."""
+    if (services := read_services(flow)) is not None:
+        return services
+    return _probe(flow) if may_import else ()
 
 
 def check_services(flow: str, compiled: Services) -> None:
-    """Raise `UsageError` if a compiled flow has a service that `declared_services` did not find."""
-    for variable, kind in sorted(set(compiled) - set(declared_services(flow))):
-        raise UsageError(
-            f"the service {variable} must be declared literally in the file of {flow}",
-            hint="its server starts before any module is imported; "
-            f'write `@flow(sim={{"services": {{"{variable}": "{kind}"}}}})`',
-        )
+    """Raise `UsageError` if a compiled flow has a service whose server was not started."""
+    from graft.sim.services.servers import provided_services
+
+    for variable, _ in sorted(set(compiled) - set(provided_services())):
+        raise UsageError(f"the service {variable} must be declared literally in the file of {flow}", hint=LITERAL_HINT)
 
 
-def _service_literals(module: ast.Module) -> Iterator[object]:
-    for node in ast.walk(module):
-        values: list[ast.expr] = []
-        if isinstance(node, ast.keyword) and node.arg == "services":
-            values = [node.value]
-        elif isinstance(node, ast.Dict):
-            entries = zip(node.keys, node.values, strict=True)
-            values = [value for key, value in entries if isinstance(key, ast.Constant) and key.value == "services"]
-        for value in values:
-            with suppress(ValueError, TypeError):  # it is computed
-                yield ast.literal_eval(_assigned_value(module, value))
+def _probe(flow: str) -> Services:
+    # The declaration could name any variable that holds the URL of a service.
+    hidden = {
+        name: f"unix://{UNREACHABLE}" if "redis" in scheme[0] else f"{scheme[0]}:///none?host={UNREACHABLE}"
+        for name, value in os.environ.items()
+        if is_service_variable(name) and (scheme := _SERVICE_SCHEME.match(value))
+    }
+    command = [sys.executable, "-P", "-c", _PROBE, flow, json.dumps(sys.path)]
+    probe = subprocess.run(command, env=os.environ | hidden, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    result = json.loads(probe.stdout or "{}")
+    if "services" not in result and hidden:  # otherwise, it is safe to compile the flow again for a better report
+        reason = result.get("error", f"it exited with status {probe.returncode}")
+        raise UsageError(f"{flow} computes its `sim` settings, and failed to load: {reason}", hint=LITERAL_HINT)
+    return tuple((variable, kind) for variable, kind in result.get("services", ()))
 
 
-def _assigned_value(module: ast.Module, value: ast.expr) -> ast.expr:
-    """Return the expression that the module assigns to a name, or else `value` itself."""
-    for statement in module.body if isinstance(value, ast.Name) else ():
-        if isinstance(statement, ast.Assign | ast.AnnAssign) and statement.value is not None:
-            target = statement.targets[0] if isinstance(statement, ast.Assign) else statement.target
-            if ast.unparse(target) == ast.unparse(value):
-                return statement.value
-    return value
+def _run_probe(flow: str, import_path: str) -> None:
+    """Print a flow's services as JSON, or else the error of compiling it."""
+    from graft.sim.full.imports import confined_imports
+    from graft.sim.full.protection import require_confinement
+
+    sys.path[:] = json.loads(import_path)
+    output = os.dup(1)
+    os.dup2(2, 1)  # for what modules print
+    result: dict[str, Any]
+    with confined_imports(owns_process=True):
+        try:
+            require_confinement()
+        except UsageError:  # Services need it, so the simulation itself either reports this or has none.
+            result = {"services": ()}
+        else:
+            try:
+                result = {"services": compile_flow(flow, allow_outside=True).simulation.environment.services}
+            except GraftError as error:
+                result = {"error": str(error)}
+        with open(output, "w") as stream:
+            json.dump(result, stream)
 
 
 def _read_source(flow: str) -> bytes:

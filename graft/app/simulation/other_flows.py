@@ -46,7 +46,20 @@ def with_other_flows(simulation: Simulation) -> Simulation:
         except UsageError as error:
             raise UsageError(f"the flow {reference} in [sim]: {error.message}", hint=error.hint) from None
         flows[reference] = OtherFlow(compiled.plan, compiled.simulation)
+    if simulation.has_real_steps:
+        _check_services(simulation, flows)
     return evolve(simulation, flows=flows)
+
+
+def _check_services(simulation: Simulation, flows: Mapping[str, OtherFlow]) -> None:
+    """Raise `UsageError` if another flow needs a service that the simulated flow lacks."""
+    for reference, other in flows.items():
+        for variable, kind in other.simulation.environment.services:
+            if (variable, kind) not in simulation.environment.services:
+                raise UsageError(
+                    f'the flow {reference} declares the service {variable} = "{kind}", but the simulated flow does not',
+                    hint="add it to the simulated flow's [sim.services], which all runs share",
+                )
 
 
 def _locate(reference: str, base: str) -> str:

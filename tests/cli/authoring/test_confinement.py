@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.simulation.declarations import check_services, declared_services
 from graft.errors import UsageError
 from graft.platform import seccomp
 from graft.platform.processes import parent_of, processes, start_time
@@ -321,25 +320,3 @@ def test_a_sweep_stops_with_its_workers(machine, number, status):
     assert process.returncode == status, errors
     assert ("injected faults:" in output) == (number == signal.SIGINT)
     until_sync(lambda: not session())
-
-
-# Declarations
-
-
-@pytest.mark.parametrize(
-    ("name", "source"),
-    [
-        ("flow.toml", "[sim.services]\nURL = 'redis'"),
-        ("app.py", "@flow(sim={'setup': SETUP, 'services': {'URL': 'redis'}})\ndef main(): pass"),
-        ("app.py", "SERVICES = {'URL': 'redis'}\nSIM = dict(services=SERVICES)\nother(services={'a': ['b']})"),
-    ],
-)
-def test_services_are_found_before_any_import(tmp_path, name, source):
-    (tmp_path / name).write_text(source)
-    assert declared_services(str(tmp_path / name)) == (("URL", "redis"),)
-
-
-def test_a_computed_service_is_refused(tmp_path):
-    (tmp_path / "app.py").write_text("@flow(sim={'services': compute()})\ndef main(): pass")
-    with pytest.raises(UsageError, match="URL must be declared literally"):
-        check_services(str(tmp_path / "app.py"), (("URL", "redis"),))

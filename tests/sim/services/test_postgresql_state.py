@@ -10,7 +10,6 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.full.snapshots import Contents, _rows
 from graft.sim.services.servers import open_database, provide_servers
-from tests.support.postgresql import postgresql as postgresql
 
 pytestmark = pytest.mark.slow
 

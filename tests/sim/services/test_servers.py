@@ -14,7 +14,6 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.services.postgresql import server as postgresql_server
 from graft.sim.services.servers import open_database, provide_servers
-from tests.support.postgresql import postgresql as postgresql
 from tests.support.programs import find_program
 from tests.support.waiting import until_sync
 

@@ -10,7 +10,7 @@ from urllib.parse import quote as quote_url
 import msgspec
 
 from graft.errors import UsageError
-from graft.sim.full import protection
+from graft.sim.full.protection import allow_connections
 from graft.sim.full.snapshots import Snapshot, snapshot_tables
 from graft.sim.full.tables import Table
 from graft.sim.services.postgresql.connections import Server, explained, quote
@@ -105,8 +105,7 @@ class PostgresqlDatabase:
             self._checkpoint = Checkpoint.take(self._connection)
 
     def _create(self) -> Connection[Any]:
-        if allow_connections := getattr(protection, "allow_connections", None):
-            allow_connections(self.upstream, this_thread=True)
+        allow_connections(self.upstream, this_thread=True)
         with self._server.connect(self._server.database) as connection:
             # Unlike template1, this template is always empty, and has no sessions that would prevent copying it.
             connection.execute(f"create database {quote(self.name)} template template0")

@@ -1,17 +1,9 @@
-"""Reading `[sim.services]` before any of the user's code is imported.
-
-A module may connect when it is imported, so the declared variables must lead to the simulation's servers by then. But
-compiling a flow imports its modules, and the decorator of a Python flow is evaluated after the code above it. So the
-declaration is first read from the source. The compiled flow has the last word: if it differs, the command restarts.
-"""
+"""Reading `[sim.services]` from a flow's source, without running it."""
 
 from __future__ import annotations
 
 import ast
-import os
-import re
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,15 +12,11 @@ from attrs import frozen
 
 from graft.app.flows.loading import find_flow
 from graft.app.flows.python_flows import python_target
-from graft.errors import UsageError
-from graft.plan.sim_settings import SERVICES, Services, Simulation, is_service_variable
-from graft.sim.services.servers import replaced_variable
+from graft.plan.sim_settings import SERVICES, Services, is_service_variable
 from graft.syntax_trees import parse_module
 from graft.usercode.importer import source_of
 
 MAX_HOPS: Final = 20  # from one name to the next, since definitions may be circular
-UNREACHABLE_PATH: Final = "/write-sim-services-as-a-literal"  # a driver's error names it
-_SERVICE_URL: Final = re.compile(r"(postgres(ql)?|rediss?)(\+\w+)?(?=://)")
 
 
 class _Computed(Exception):
@@ -51,32 +39,6 @@ def read_services(flow: str) -> Services | None:
     except (OSError, SyntaxError, ValueError, AttributeError, RecursionError):
         return ()
     return tuple(sorted((variable, kind) for variable, kind in pairs if is_service_variable(variable)))
-
-
-@contextmanager
-def hidden_service_urls() -> Iterator[bool]:
-    """Make the variables that hold a PostgreSQL or Redis URL lead nowhere, and yield whether there are any.
-
-    This protects the import that reveals a computed declaration, which could name any of them.
-    """
-    schemes = {name: match[0] for name, value in os.environ.items() if (match := _SERVICE_URL.match(value))}
-    schemes = {name: scheme for name, scheme in schemes.items() if is_service_variable(name)}
-    with ExitStack() as stack:
-        for name, scheme in schemes.items():
-            url = f"unix://{UNREACHABLE_PATH}" if "redis" in scheme else f"{scheme}:///none?host={UNREACHABLE_PATH}"
-            stack.enter_context(replaced_variable(name, url))
-        yield bool(schemes)
-
-
-def check_started_flows(simulation: Simulation) -> None:
-    """Raise `UsageError` if a flow in `others` or `deployed` needs a service that the simulated flow lacks."""
-    for reference, other in simulation.flows.items():
-        for variable, kind in other.simulation.environment.services:
-            if (variable, kind) not in simulation.environment.services:
-                raise UsageError(
-                    f'the flow {reference} declares the service {variable} = "{kind}", but the simulated flow does not',
-                    hint="add it to the simulated flow's [sim.services], which all runs share",
-                )
 
 
 @frozen

@@ -1,0 +1,1 @@
+from tests.support.postgresql import postgresql as postgresql
