@@ -18,3 +18,11 @@ def report_missing(program, installer):
 def find_program(name, installer="operations"):
     path = os.pathsep.join([str(INSTALLED / installer / "bin"), *os.get_exec_path()])
     return shutil.which(name, path=path) or report_missing(name, installer)
+
+
+@pytest.fixture
+def server_programs(monkeypatch):
+    """Let simulations start private PostgreSQL and Redis servers. Import this fixture into a conftest.py."""
+    programs = [find_program("postgres", "postgresql"), find_program("redis-server", "redis")]
+    monkeypatch.setenv("PATH", os.pathsep.join([*os.get_exec_path(), *map(os.path.dirname, programs)]))
+    monkeypatch.delenv("GRAFT_SIM_POSTGRESQL", raising=False)

@@ -44,7 +44,7 @@ EVERYTHING = """
 """
 IMPORTED = """
     create table teams (id int generated always as identity primary key, name text, boss int);
-    create table people (id serial primary key, team int references teams, twice int generated always as (id * 2) stored);
+    create table people (id serial primary key, team int references teams, n int generated always as (id * 2) stored);
     alter table teams add foreign key (boss) references people deferrable initially deferred;
     create table "audit %" (note text);
     create function audit() returns trigger language plpgsql

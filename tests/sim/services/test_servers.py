@@ -14,7 +14,6 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.services.postgresql import server as postgresql_server
 from graft.sim.services.servers import open_database, provide_servers
-from tests.support.programs import find_program
 from tests.support.waiting import until_sync
 
 SERVICES = (("DB", "postgresql"),)
@@ -63,9 +62,7 @@ def is_refused(directory, user):
 
 
 @pytest.mark.slow
-def test_a_private_server_ends_with_a_killed_process(monkeypatch):
-    monkeypatch.setenv("PATH", f"{Path(find_program('postgres', 'postgresql')).parent}:{os.environ['PATH']}")
-    monkeypatch.delenv("GRAFT_SIM_POSTGRESQL", raising=False)
+def test_a_private_server_ends_with_a_killed_process(server_programs):
     with simulation() as (process, _, socket):
         descendants = psutil.Process(process.pid).children(recursive=True)
         assert "postgres" in {descendant.name() for descendant in descendants}
@@ -123,10 +120,14 @@ def test_an_unusable_test_server_is_refused_without_showing_the_password(postgre
 
 
 @pytest.fixture
-def no_programs(tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
-    monkeypatch.delenv("GRAFT_SIM_POSTGRESQL", raising=False)
-    monkeypatch.setattr(postgresql_server, "DEBIAN_VERSIONS", tmp_path)
+def prefix(monkeypatch):
+    """Yield the only directory in which programs are looked for. Unlike `tmp_path`, every user can read it."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        os.chmod(directory, 0o755)
+        monkeypatch.setenv("PATH", f"{directory}/bin")
+        monkeypatch.delenv("GRAFT_SIM_POSTGRESQL", raising=False)
+        monkeypatch.setattr(postgresql_server, "DEBIAN_VERSIONS", Path(directory))
+        yield Path(directory)
 
 
 def install(directory, script=""):
@@ -137,17 +138,25 @@ def install(directory, script=""):
     return directory
 
 
-def test_the_programs_are_found_on_the_path_or_in_the_newest_debian_package(no_programs, tmp_path):
+def test_the_programs_are_found_on_the_path_or_in_the_newest_debian_package(prefix):
     with pytest.raises(UsageError, match="`initdb` and `postgres` were not found") as raised:
         postgresql_server.find_programs()
     assert "apt install postgresql" in raised.value.hint
-    install(tmp_path / "9/bin")
-    assert install(tmp_path / "15/bin") == postgresql_server.find_programs()
-    assert install(tmp_path / "bin") == postgresql_server.find_programs()
+    install(prefix / "9/bin")
+    assert install(prefix / "15/bin") == postgresql_server.find_programs()
+    assert install(prefix / "bin") == postgresql_server.find_programs()
 
 
-def test_a_server_that_does_not_start_is_reported_with_its_output(no_programs, tmp_path):
-    install(tmp_path / "bin", "echo out of shared memory >&2; exit 1")
+def test_root_passes_over_programs_that_only_it_can_read(prefix, monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    install(prefix / "bin").chmod(0o700)
+    with pytest.raises(UsageError, match=f"other users cannot read {prefix}/bin"):
+        postgresql_server.find_programs()
+    assert install(prefix / "15/bin") == postgresql_server.find_programs()
+
+
+def test_a_server_that_does_not_start_is_reported_with_its_output(prefix):
+    install(prefix / "bin", "echo out of shared memory >&2; exit 1")
     with pytest.raises(UsageError, match="PostgreSQL server did not start") as raised, provide_servers(SERVICES, ROOT):
         pass
     assert raised.value.hint == "out of shared memory"

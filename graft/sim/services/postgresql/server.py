@@ -96,8 +96,6 @@ def new_database_name(server: Server) -> str:
 def _private_server(parent: Path, owner: str) -> Iterator[Server]:
     programs = find_programs()
     with private_directory(parent, "postgresql", refuses_root=True) as directory:
-        if os.geteuid() == 0 and not is_public(programs):
-            programs = _copy_installation(programs, directory / "installation")
         initdb = [str(programs / "initdb"), "-A", "trust", "-U", USER, "-E", "UTF8", "--no-locale", "--no-sync", "data"]
         postgres = [str(programs / "postgres"), "-D", "data", "-k", str(directory), "-p", str(PORT)]
         postgres += [f"--{name}={value}" for name, value in SETTINGS.items()]
@@ -109,12 +107,15 @@ def _private_server(parent: Path, owner: str) -> Iterator[Server]:
 
 def find_programs() -> Path:
     """Return the directory of `initdb` and `postgres`. Raises `UsageError`."""
+    problem = "its programs `initdb` and `postgres` were not found"
     for directory in _program_directories():
         if all(shutil.which(program, path=directory) for program in ("initdb", "postgres")):
-            return directory
+            if os.geteuid() != 0 or is_public(directory):
+                return directory
+            problem = f"it does not run as root, and other users cannot read {directory}"
     raise UsageError(
-        "[sim.services] needs PostgreSQL, but its programs `initdb` and `postgres` were not found",
-        hint="install them, as with `apt install postgresql` or `brew install postgresql`, or add them to PATH\n"
+        f"[sim.services] needs PostgreSQL, but {problem}",
+        hint="install it, as with `apt install postgresql` or `brew install postgresql`, or add its programs to PATH\n"
         f"or name a test server: {TEST_SERVER}=postgresql://USER:PASSWORD@localhost/postgres",
     )
 
@@ -128,20 +129,6 @@ def _program_directories() -> Iterator[Path]:
     versions = [path for path in DEBIAN_VERSIONS.glob("*") if path.name.isdigit()]
     for version in sorted(versions, key=lambda path: int(path.name), reverse=True):
         yield version / "bin"
-
-
-def _copy_installation(programs: Path, target: Path) -> Path:
-    """Copy a server that is installed where only root can run it, such as in /root/miniconda3. Return its programs."""
-    prefix = programs.parent
-    files = [programs / "initdb", programs / "postgres", *prefix.glob("lib/*.so*")]
-    directories = [prefix / "lib" / "postgresql", prefix / "share"]
-    for file in filter(Path.exists, files):
-        copy = target / file.relative_to(prefix)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(file, copy, follow_symlinks=False)
-    for directory in filter(Path.exists, directories):
-        shutil.copytree(directory, target / directory.relative_to(prefix), symlinks=True)
-    return target / programs.name
 
 
 def _is_ready(directory: Path) -> bool:
