@@ -213,7 +213,7 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
         _restart_for_real_tasks()
     from graft.sim.full.imports import confined_imports
 
-    with confined_imports(owns_process=is_command_line(), services=declared_services(flow)):
+    with confined_imports(owns_process=is_command_line(), services=declared_services(flow, may_import=True)):
         if options.real:
             require_confinement()
         return _simulate(flow, options, reporter)
