@@ -89,7 +89,7 @@ def _run_probe(flow: str, import_path: str) -> None:
             try:
                 result = {"services": compile_flow(flow, allow_outside=True).simulation.environment.services}
             except GraftError as error:
-                result = {"error": str(error)}
+                result = {"error": error.message.partition("\n")[0]}
         with open(output, "w") as stream:
             json.dump(result, stream)
 

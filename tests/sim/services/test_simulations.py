@@ -43,7 +43,7 @@ def receipt(id: int) -> None:
     DB.execute("insert into receipts values (%s) on conflict do nothing", [id])
 
 @flow(sim={
-    "services": dict.fromkeys(["DATABASE_URL"], "postgresql"),
+    "services": {"DATABASE_URL": "postgresql"},
     "setup": "shop:create_schema",
     "invariant": [{"at_end": "len(tables['DATABASE_URL:receipts']) == 1"}],
 })
@@ -58,9 +58,15 @@ def machine(server_programs):
         yield machine
 
 
-@pytest.mark.slow
-def test_the_example_in_the_manual_is_found(machine):
-    (machine.home / "billing.py").write_text(BILLING)
+@pytest.mark.parametrize(
+    "source",
+    [
+        pytest.param(BILLING, marks=pytest.mark.slow, id="literal"),
+        pytest.param(BILLING.replace('"postgresql"', '"PostgreSQL".lower()'), marks=pytest.mark.release, id="computed"),
+    ],
+)
+def test_the_example_in_the_manual_is_found(machine, source):
+    (machine.home / "billing.py").write_text(source)
     code, output, errors = machine.graft("sim", "billing.py", *CRASHES, "--seeds", "4")
     assert code == 1, errors
     assert re.findall(r"```\n(`charge` .*)\n```", GUIDE)[0] in " ".join(output.split())
