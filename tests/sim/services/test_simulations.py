@@ -22,7 +22,7 @@ import os, psycopg
 from graft import flow, task
 
 DB = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True, prepare_threshold=0)
-DB.execute("create table shops (name text); insert into shops values ('corner')")
+DB.execute("create table shops as select 'corner' as name")
 
 def create_schema():
     with psycopg.connect(os.environ["DATABASE_URL"]) as db:
