@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import repeat
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,6 +30,7 @@ DELETED_FILES: Final = "deleted files"
 BYTE: Final = "byte"  # the unit of an unknown format
 SQLITE_SIDECARS: Final = ("-wal", "-shm", "-journal")
 SIDECARS: Final = (*SQLITE_SIDECARS, ".wal")
+MAX_REFERENCE_DEPTH: Final = 2  # in foreign keys
 DAY_SECONDS: Final = 86_400
 _SIDECAR: Final = re.compile(f"({'|'.join(map(re.escape, SIDECARS))})$")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?|\b(\d{10})(?:\d{3}|\.\d+)?\b")
@@ -145,12 +147,18 @@ def snapshot_tables(tables: Mapping[str, Table], source: str) -> Snapshot:
 
 def _rows(table: Table, tables: Mapping[str, Table]) -> Iterator[str]:
     """Yield the rows without generated ids. A foreign key that holds one is replaced by the row that it refers to."""
-    parents = {
-        column: {row.pop(parent.generated): tuple(row.values()) for row in parent.records()}
-        for column, name in table.references.items()
-        if (parent := tables.get(name)) is not None and parent.generated
-    }
+    return map(repr, _resolve_rows(table, tables, MAX_REFERENCE_DEPTH))
+
+
+def _resolve_rows(table: Table, tables: Mapping[str, Table], depth: int) -> Iterator[tuple[Any, ...]]:
+    """Follow foreign keys through `depth` tables. Those beyond, as in a cycle, are all replaced by an ellipsis."""
+    parents: dict[str, dict[Any, Any]] = {}
+    for column, name in table.references.items():
+        if (parent := tables.get(name)) is not None and parent.generated:
+            ids = [row[parent.columns.index(parent.generated)] for row in parent.rows]
+            rows = _resolve_rows(parent, tables, depth - 1) if depth else repeat("…")
+            parents[column] = dict(zip(ids, rows, strict=False))
     kept = [(index, parents.get(name)) for index, name in enumerate(table.columns) if name != table.generated]
     for row in table.rows:
         cells = (row[index] if parent is None else parent.get(row[index], row[index]) for index, parent in kept)
-        yield repr(tuple(cells if table.generated or parents else row))
+        yield tuple(cells if table.generated or parents else row)

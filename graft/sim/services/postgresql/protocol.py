@@ -46,6 +46,7 @@ class PostgresqlProtocol:
         self._output: list[Message] = []
         self._statements: dict[bytes, Statement] = {}
         self._portals: dict[bytes, Statement] = {}
+        self._prepared: dict[bytes, tuple[Message, int]] = {}  # each named Parse, and the number of resets before it
         self._status = IDLE
         self._begin = b"begin"  # the statement that started the client's transaction
         self._has_failed = False  # everything is skipped until the next Sync, or the end of a simple query
@@ -179,18 +180,35 @@ class PostgresqlProtocol:
             self._exchange()
         elif request.kind in messages.LAST_RESPONSES:
             self._note_name(request)
-            self._unsent.append(request)
+            if not self._has_failed:
+                self._unsent.append(request)
 
     def _note_name(self, request: Message) -> None:
         if request.kind == messages.PARSE:
             name, sql = request.strings(2)
             self._statements[name] = split_statements(sql)[0]
+            if name:
+                self._prepared[name] = (request, self._database.resets)
         elif request.kind == messages.BIND:
             portal, name = request.strings(2)
             self._portals[portal] = self._statements.get(name, _UNKNOWN)
+            self._prepare_again(name)
         elif request.kind == messages.CLOSE:
             names = self._statements if request.body.startswith(b"S") else self._portals
             names.pop(request.body[1:-1], None)
+            if names is self._statements:
+                self._prepared.pop(request.body[1:-1], None)
+
+    def _prepare_again(self, name: bytes) -> None:
+        """Replace a statement that the driver prepared before a reset, which has given the types new OIDs."""
+        parse, resets = self._prepared.get(name, (None, 0))
+        if parse is None or resets == self._database.resets:
+            return
+        self._exchange()
+        if not self._has_failed:
+            self._exchange_unseen(Message(messages.CLOSE, b"S" + name + b"\0"), parse)
+        if not self._has_failed:
+            self._prepared[name] = (parse, self._database.resets)
 
     def _sync(self, request: Message) -> None:
         self._exchange()
@@ -324,10 +342,14 @@ class PostgresqlProtocol:
     # The server
 
     def _run_own(self, sql: bytes, *, is_simple: bool) -> list[Message]:
-        """Run a statement of the proxy's, and return its rows. The client sees only its error, if it has one."""
+        """Run a statement of the proxy's, and return its rows."""
         self._exchange()
+        return self._exchange_unseen(*([messages.query(sql)] if is_simple else messages.extended_query(sql)))
+
+    def _exchange_unseen(self, *requests: Message) -> list[Message]:
+        """Send requests of the proxy's, and return their rows. The client sees only their error, if they have one."""
         start = len(self._output)
-        self._exchange(*([messages.query(sql)] if is_simple else messages.extended_query(sql)))
+        self._exchange(*requests)
         responses = self._output[start:]
         self._output[start:] = [message for message in responses if message.kind in (messages.ERROR, *_UNSOLICITED)]
         return [message for message in responses if message.kind == messages.DATA_ROW]

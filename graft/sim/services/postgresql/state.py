@@ -90,13 +90,14 @@ class PostgresqlDatabase:
 
     Attributes:
         name: Its name, which is the only one that the proxy may admit.
+        resets: The number of resets so far.
     """
 
     def __init__(self, variable: str, server: Server) -> None:
         self.name = new_database_name(server)
         self._variable = variable
         self._server = server
-        self._resets = 0
+        self.resets = 0
         self._last_read: dict[str, Table] = {}
         with explained(f"create a database for {variable}"):
             # Only that thread is allowed to reach the server. Tasks must go through the proxy.
@@ -129,10 +130,10 @@ class PostgresqlDatabase:
 
     def reset(self) -> None:
         self._last_read = {}
-        self._resets += 1
+        self.resets += 1
         with explained(f"reset {self._variable}"):
             self._checkpoint.restore(self._connection, self._variable)
-            if self._resets % VACUUM_INTERVAL == 0:
+            if self.resets % VACUUM_INTERVAL == 0:
                 self._connection.execute(_VACUUM)
 
     def lock_waits(self) -> dict[int, list[int]]:
