@@ -49,7 +49,7 @@ from graft.sim.in_process.nondeterminism import ModuleState, imported_sources
 from graft.sim.patches import patched
 from graft.sim.rng import stream
 from graft.sim.services.proxy import start_proxy
-from graft.sim.services.runs import ServiceRun
+from graft.sim.services.runs import Sequences, ServiceRun
 from graft.worker.assignment import Assignment
 
 DENIED_HINT: Final = (
@@ -74,12 +74,14 @@ class Script:
         sample: Selects other random numbers, clocks and orders.
         calls: The order of the calls, and the attempt whose random numbers and start time each one gets.
         retry_seconds: The time that passes on the clocks of tasks before a repeat.
+        sequences: The generated ids that are used up when each call starts.
         keeps_order: The order is that of sample 0, and the run gets the messages of one with a slow step.
     """
 
     sample: int = 0
     calls: Mapping[CallKey, tuple[int, float]] = Factory(dict)
     retry_seconds: float = 2.0
+    sequences: Mapping[CallKey, Sequences] = Factory(dict)
     keeps_order: bool = False
 
 
@@ -111,6 +113,7 @@ class RunEnvironment:
     Attributes:
         calls: The calls, in starting order.
         latest: The last call for each `TaskCall.key`.
+        sequences: The generated ids that were used up when each call started.
         paused: The threads of the calls that are paused.
         services: The run's use of PostgreSQL and Redis, if the flow declares any.
         finished: The final state of the run. Call `finish` first.
@@ -133,6 +136,7 @@ class RunEnvironment:
         self._cleanup = ExitStack()
         self.calls: list[TaskCall] = []
         self.latest: dict[CallKey, TaskCall] = {}
+        self.sequences: dict[TaskCall, Sequences] = {}
         self.paused: list[TaskThread] = []
         self._refusals: dict[CallKey, Refusals] = {}
         self.services = self._open_services()
@@ -256,6 +260,10 @@ class RunEnvironment:
         if is_first:
             self._set_up()
             self._prepared = {name: stamp_of((view.cwd / name).stat()) for name in written_files(view)}
+        if self.services is not None:
+            with unconfined():
+                self.services.advance_sequences(self._script.sequences.get(call.key, {}))
+                self.sequences[call] = self.services.read_sequences()
         rng = self._rng("task", call.path, call.number)
         random.seed(rng.u64())
         sources, send = Sources(self.clock, rng, call), partial(self.router.send, call)

@@ -5,7 +5,7 @@ the same steps failed or were cancelled, and the same waits expired. So a failur
 the references keep the faults that set the course, such as the error that starts the undos.
 
 A few cached samples clear most runs. Before a difference is reported, two more references repeat the run's own order of
-steps, clock readings and random numbers: those of the first attempts, and those of the last.
+steps, clock readings, random numbers and generated ids: those of the first attempts, and those of the last.
 """
 
 from __future__ import annotations
@@ -150,7 +150,11 @@ class RecoveryCheck:
         first = [call for call in self._run.calls if call.previous is None]
         last = [call for call in self._run.calls if self._run.latest[call.key] is call]
         scripts = [
-            Script(calls={call.key: (call.number, call.started_at) for call in calls}) for calls in (first, last)
+            Script(
+                calls={call.key: (call.number, call.started_at) for call in calls},
+                sequences={call.key: self._run.sequences.get(call, {}) for call in calls},
+            )
+            for calls in (first, last)
         ]
         runs = [self._rerun(trial, script) for script in scripts if not self._world.run_fault]
         return [run for run in runs if run.course == self._run.finished.course]

@@ -26,10 +26,13 @@ from graft.sim.full.snapshots import Snapshot
 from graft.sim.full.tables import Table
 from graft.sim.heap import MICRO
 from graft.sim.services.links import Activity, Link, Sender, local_port
+from graft.sim.services.postgresql.state import PostgresqlDatabase
 from graft.sim.services.proxy import Proxy
 from graft.sim.services.senders import MAX_ERRORS, BlockingSender, CoroutineSender, Pausable, start_tracing
 
 T = TypeVar("T")
+Sequences = dict[str, dict[str, int]]
+"""The last value of each sequence, by variable and name."""
 
 MAX_UNUSED_LINKS: Final = 16  # that earlier runs have left open; a pool may want them again, or a crash has leaked them
 DRIVERS: Final = ("psycopg", "psycopg2")  # whose connections a module can open without an event loop
@@ -126,6 +129,19 @@ class ServiceRun(trio.abc.Instrument):
         """Return the committed state, for comparison."""
         self._proxy.settle()
         return {name: part for database in self._proxy.databases.values() for name, part in database.snapshot().items()}
+
+    def read_sequences(self) -> Sequences:
+        """Return the values that PostgreSQL's sequences have reached."""
+        self._proxy.settle()
+        databases = self._proxy.databases.items()
+        return {variable: db.read_sequences() for variable, db in databases if isinstance(db, PostgresqlDatabase)}
+
+    def advance_sequences(self, sequences: Sequences) -> None:
+        """Skip the values that another run had used, for example in a transaction that was rolled back."""
+        self._proxy.settle()
+        for variable, database in self._proxy.databases.items():
+            if isinstance(database, PostgresqlDatabase) and sequences.get(variable):
+                database.advance_sequences(sequences[variable])
 
     def note_modules(self, modules: Iterable[ModuleType]) -> None:
         """Find the connections in the variables of modules, which all tasks share."""
