@@ -43,6 +43,28 @@ def export() -> None:
 def nightly():
     export()
 """
+ORDERS: Final = """
+import contextlib, os, graft, {driver}
+
+def execute(*statements):
+    with contextlib.closing({driver}.connect({address})) as db:
+        for statement in statements:
+            db.execute(statement)
+            db.commit()
+
+def create_schema():
+    execute(*(f"create table t{{number}} (id int primary key, cents int)" for number in range(5)))
+
+@graft.task
+def record() -> None:
+    execute(*(f"insert into t{{id % 5}} values ({{id}}, 4900) on conflict do nothing" for id in range(30)))
+
+@graft.flow(sim={{"setup": "flow:create_schema", "services": {services}}})
+def orders():
+    record()
+"""
+SQLITE: Final = ORDERS.format(driver="sqlite3", address="'shop.db'", services={})
+POSTGRESQL: Final = ORDERS.format(driver="psycopg", address="os.environ['DB']", services={"DB": "postgresql"})
 
 
 def seeds_a_second(sim: FlowSimulator, seeds: int) -> float:
@@ -80,10 +102,10 @@ def hunt(flow: Path) -> tuple[float, int]:
     return seconds, min(len(finding["faults"]) for finding in findings)
 
 
-def crash_point_seconds() -> float:
-    """Return the time for each crash point of a task that imports pandas, without the start of the command."""
+def crash_point_seconds(source: str) -> float:
+    """Return the time for each crash point of a flow's task, without the start of the command."""
     with tempfile.TemporaryDirectory() as directory:
-        Path(directory, "flow.py").write_text(PANDAS)
+        Path(directory, "flow.py").write_text(source)
         command = [sys.executable, "-m", "graft", "sim", "flow.py", "--real", "--json", "--seeds", "80"]
         summary = json.loads(subprocess.check_output([*command, "--faults", "task_crash"], cwd=directory))
     assert summary["faults"]["task_crash"] == 60, summary
@@ -91,7 +113,10 @@ def crash_point_seconds() -> float:
 
 
 def main() -> None:
-    row("a crash point of a task that imports pandas", f"{crash_point_seconds() * 1000:.0f} ms")
+    row("a crash point of a task that imports pandas", f"{crash_point_seconds(PANDAS) * 1000:.0f} ms")
+    sqlite = crash_point_seconds(SQLITE)
+    row("one of a task with 30 commits to five SQLite tables", f"{sqlite * 1000:.0f} ms")
+    row("the same with PostgreSQL", f"{crash_point_seconds(POSTGRESQL) * 1000:.0f} ms", aim=f"{sqlite * 2000:.0f} ms")
     if "--crash-points" in sys.argv:
         return
     compiled = compile_text(FIVE_STEPS)

@@ -14,7 +14,6 @@ from graft.sim.services.links import Verdict
 from graft.sim.services.postgresql.statements import Role, split_statements
 from graft.sim.services.proxy import Proxy
 from graft.sim.services.servers import provide_servers
-from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -58,7 +57,7 @@ class ScriptedTask:
 
 
 @pytest.fixture(scope="module")
-def running_proxy(postgresql, tmp_path_factory):  # noqa: F811
+def running_proxy(postgresql, tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("GRAFT_SIM_POSTGRESQL", f"postgresql://graft@/postgres?host={postgresql}")
         with provide_servers(SERVICES, tmp_path_factory.mktemp("root")), Proxy(SERVICES) as proxy:
@@ -208,7 +207,7 @@ def test_encryption_is_declined(proxy):
         assert client.recv(1) == b"N"
 
 
-def test_passwords_are_checked_by_the_server(proxy, postgresql):  # noqa: F811
+def test_passwords_are_checked_by_the_server(proxy, postgresql):
     rules = os.path.join(postgresql, "data", "pg_hba.conf")
     with psycopg.connect(host=postgresql, user="graft", dbname="postgres", autocommit=True) as admin:
         admin.execute("create role proxied login password 'secret'")
