@@ -32,7 +32,7 @@ def read_services(flow: str) -> Services | None:
         if (target := python_target(flow)) is None:
             declared = tomli.loads(find_flow(flow).read_text("utf-8-sig")).get("sim", {}).get("services", {})
         else:
-            declared = _Module.load(target.module, target.base).find_services(target.name)
+            declared = _Module.load(target.module, target.base.resolve()).find_services(target.name)
         pairs = [(variable, kind) for variable, kind in declared.items() if kind in SERVICES]
     except _Computed:
         return None

@@ -39,7 +39,7 @@ def test_services_are_not_part_of_the_plan():
         ("URL = 'postgres'", "postgresql"),
         ("'MY-URL' = 'redis'", "cannot hold the URL of a service"),
         ("GRAFT_SIM_POSTGRESQL = 'postgresql'", "cannot hold the URL of a service"),
-        ("URL = ['redis']", "expected"),
+        ("URL = ['redis']", "cannot be a list"),
     ],
 )
 def test_an_invalid_entry_starts_no_server_and_is_reported(entry, problem):
