@@ -80,7 +80,8 @@ class _Module:
         pairs: list[tuple[str | None, ast.AST]]
         match node:
             case ast.Dict(keys, values):
-                pairs = [(key and module._string(key), value) for key, value in zip(keys, values, strict=True)]
+                names = [None if key is None else module._string(key) for key in keys]  # None stands for `**`
+                pairs = list(zip(names, values, strict=True))
             case ast.Call(ast.Name("dict"), [], keywords):
                 pairs = [(keyword.arg, keyword.value) for keyword in keywords]
             case ast.BinOp(left, ast.BitOr(), right):

@@ -84,11 +84,12 @@ def test_only_the_databases_of_ended_simulations_are_dropped(postgresql, admin, 
         with provide_servers(SERVICES, ROOT), closing(open_database("DB", "postgresql")) as database:
             assert "DB" not in os.environ
             assert databases() == {"graft_sim_mine", other, database.name}
-            with psycopg.connect(database.url("localhost", 5432), host=postgresql) as client:
-                client.execute("create extension citext; create table t (id serial); insert into t default values")
-            database.mark()
-            database.reset()
-            assert database.tables()["DB:t"].rows == [[1]]
+            with psycopg.connect(database.url("localhost", 5432), host=postgresql, autocommit=True) as client:
+                client.execute("create table t (id serial); insert into t default values")
+                database.mark()
+                client.execute("create extension citext; create table u (a citext); create temp table v (a text)")
+                database.reset()
+            assert {name: table.rows for name, table in database.tables().items()} == {"DB:t": [[1]]}
         assert databases() == {"graft_sim_mine", other}
         process.kill()
     until_sync(lambda: not admin.execute("select from pg_stat_activity where usename = 'ci'").rowcount)

@@ -38,7 +38,7 @@ _OBJECTS: Final = """
     )
     select type, identity, case type when 'schema' then 0 else objid end
     from objects, pg_identify_object(classid, objid, 0)
-    where type <> 'default acl' and identity !~ '\\mpg_temp(_[0-9]+)?\\.'
+    where type <> 'default acl' and identity !~ '\\mpg_(temp|toast|toast_temp)(_[0-9]+)?\\.'
     order by type <> 'event trigger', type <> 'extension', type <> 'schema', type <> 'table', objid desc
 """
 _DEFINITIONS: Final = f"""
