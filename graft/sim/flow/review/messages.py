@@ -31,8 +31,11 @@ class MessageLog:
 
     def __init__(self, locations: Mapping[str, str]) -> None:
         self._locations = locations
-        # The numbers of the requests that may still be unanswered.
-        self._open: dict[int, None] = {}
+        # The numbers of the requests that were sent.
+        self._requests: dict[int, None] = {}
+        # Those that are known to be answered, with the run's number. A reply expires some time after a restart.
+        self._answered = set[tuple[int, int]]()
+        self._succeeded = set[StepKey]()
         # The step that waits for the reply, by the number of a request that a run has sent.
         self._callers: dict[int, StepKey] = {}
         self._given_up = set[StepKey]()
@@ -46,21 +49,23 @@ class MessageLog:
 
     def command_applied(self, command: Command) -> None:
         if isinstance(command, AnswerWait) and command.signal.startswith(REQUEST_PREFIX):
-            self._open[request_number(command.id)] = None
+            self._requests[request_number(command.id)] = None
         elif isinstance(command, AnswerWait) and command.signal:
             self._latest[command.run, command.signal] = command
         elif isinstance(command, CallPeer) and command.peer is not None and command.message is not None:
             sender = (command.run, command.scope, command.ordinal)
             if command.message.signal.startswith(REQUEST_PREFIX):
                 number = request_number(command.message.id)
-                self._open[number] = None
+                self._requests[number] = None
                 self._callers[number] = sender
             else:
                 self._senders[command.peer.id, command.message.signal] = sender
 
     def step_changed(self, key: StepKey, path: str, status: str) -> None:
         self._paths[key] = path
-        if status in ("cancelling", "cancelled", "timed_out"):
+        if status == "succeeded":
+            self._succeeded.add(key)
+        elif status in ("cancelling", "cancelled", "timed_out"):
             self._given_up.add(key)
 
     def wait_started(self, run: int, signal: str, path: str) -> None:
@@ -84,12 +89,16 @@ class MessageLog:
         view = member.orchestrator.view
         # A request that is still buffered was not received, or its wait was cancelled.
         buffered = {answer.number for answer in run.buffered_answers}
-        for number in self._open if run.has_requests else ():
+        for number in self._requests if run.has_requests else ():
+            if (run.no, number) in self._answered or stored_reply(view, run.no, number) is not None:
+                self._answered.add((run.no, number))
+                continue
             request = stored_request(view, run.no, number)
             receiver = receiver_of(view, run.no, number)
             if request is None or receiver is None or number in buffered or restarted not in (None, receiver[0]):
                 continue
-            if stored_reply(view, run.no, number) is not None or self._callers.get(number) in self._given_up:
+            # The view may be ahead of the events, and show a wait that follows the restart.
+            if (run.no, *receiver) not in self._succeeded or self._callers.get(number) in self._given_up:
                 continue
             name = request[0].removeprefix(REQUEST_PREFIX)
             location = self._location((run.no, *receiver))
