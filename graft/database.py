@@ -42,6 +42,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from graft.errors import GraftError
+from graft.ids import TRANSACTIONS_TABLE
 from graft.usercode import Context
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError, Decoder, Encoder
@@ -61,7 +62,7 @@ Arguments = TypeVarTuple("Arguments")
 MAX_RESULT_BYTES: Final = 1 << 20
 MAX_CLAIMS: Final = 5  # the table may be missing, and then an overlapping attempt may win
 
-TABLE: Final = "graft_transactions"
+_TABLE: Final = TRANSACTIONS_TABLE
 _CREATE: Final = """CREATE TABLE IF NOT EXISTS {table} (
     id TEXT PRIMARY KEY,
     run_id TEXT NOT NULL,
@@ -82,13 +83,13 @@ _SELECT: Final = "SELECT call_digest, result FROM {table} WHERE id = :id"
 _PRUNE: Final = "DELETE FROM {table} WHERE recorded_at < :cutoff AND (result IS NOT NULL OR call_digest = '')"
 _SELECT_SETTINGS: Final = f"""SELECT (
     SELECT CAST(nspname AS TEXT) FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
-    WHERE pg_class.oid = to_regclass('{TABLE}')
+    WHERE pg_class.oid = to_regclass('{_TABLE}')
 ), current_setting('search_path'), current_setting('role')"""
 _SET_LOCAL_ROLE: Final = "SELECT set_config('role', :role, true)"
 _SET_SEARCH_PATH: Final = "SELECT set_config('search_path', :search_path, false)"
 
 # PostgreSQL's SQLSTATE, and the start of SQLite's message.
-_NO_TABLE: Final = ("42P01", f"no such table: {TABLE}")
+_NO_TABLE: Final = ("42P01", f"no such table: {_TABLE}")
 _NO_SAVEPOINT: Final = ("3B001", "no such savepoint")
 _SERIALIZATION_FAILURE: Final = ("40001",)
 
@@ -301,13 +302,13 @@ async def _fetch_row(driver: _Driver, statement: str, parameters: dict[str, Any]
 def _table_name(driver: _Driver, schema: str | None) -> str:
     """Return the table's name in SQL, without any character that a driver could take for a placeholder."""
     if schema is None:
-        return TABLE
+        return _TABLE
     if not (isinstance(schema, str) and schema):
         raise TransactionError(f"`schema` must be the name of a schema, not {schema!r}")
     if not driver.is_postgresql:
         raise TransactionError("`schema` is only for PostgreSQL", hint="omit it")
     escaped = re.sub(r'[\\":%]', lambda match: f"\\{ord(match[0]):04X}", schema)
-    return f'"{schema}".{TABLE}' if escaped == schema else f'U&"{escaped}".{TABLE}'
+    return f'"{schema}".{_TABLE}' if escaped == schema else f'U&"{escaped}".{_TABLE}'
 
 
 async def _read_settings(driver: _Driver) -> _Settings:

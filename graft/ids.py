@@ -10,6 +10,9 @@ from typing import Final
 RUN_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@+=,-]{0,199}")
 LOCAL_MEMBER: Final = "local"  # the only member under `graft run`
 
+TRANSACTIONS_TABLE: Final = "graft_transactions"
+"""The table in which `graft.database` records the idempotency keys of steps."""
+
 HOOK_MARK: Final = "~"
 """The separator in the ids of hook runs. It is not allowed in user-supplied ids."""
 

@@ -20,7 +20,7 @@ from graft.plan.calls import ARGUMENTS
 from graft_dsl.grammar.names import FLOW_NAME
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
-from graft_dsl.python.verbs import signal, sleep
+from graft_dsl.python.verbs import approval, signal, sleep, until
 
 UNDO_PREFIX: Final = "undo."  # of the names of an undo's arguments
 
@@ -136,6 +136,11 @@ class StepSpec:
     @property
     def is_signal(self) -> bool:
         return isinstance(self.target, BuiltIn) and self.target.verb is signal
+
+    @property
+    def is_wait(self) -> bool:
+        """True for a timer, a signal and an approval."""
+        return isinstance(self.target, BuiltIn) and self.target.verb in (sleep, until, signal, approval)
 
     @property
     def is_plain_sleep(self) -> bool:

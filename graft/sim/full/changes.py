@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from graft.database import TABLE
+from graft.ids import TRANSACTIONS_TABLE
 from graft.sim.flow.review.records import Change, Item, State, StateHistory
 from graft.sim.flow.review.undos import FILES
 from graft.sim.full.calls import TaskCall
@@ -114,7 +114,7 @@ def _state(snapshot: Snapshot, originals: dict[str, Snapshot], filled: set[str])
         parts |= {} if file in known else original
     state = Counter[Item]()
     for name, contents in parts.items():
-        if name.endswith(f":{TABLE}"):  # The keys that `graft.database` records are no effect of a step.
+        if name.endswith(f":{TRANSACTIONS_TABLE}"):  # The keys that `graft.database` records are no effect of a step.
             continue
         if contents.file and contents.file not in filled:
             state[Item(FILES, contents.file)] = 1

@@ -24,12 +24,10 @@ from graft.async_flows.specs import BuiltIn, PeerCall
 from graft.async_flows.step_loop import StepLoop
 from graft.sim.flow.review.records import AwaitedStep, Handler
 from graft.syntax_trees import parse_module
-from graft_dsl.python import verbs
 
 MAX_INHERITED: Final = 50  # frames, since tasks may create each other without end
 MAX_SEARCHED: Final = 200  # awaits, for the one that precedes a `try`
 _RUNTIME: Final = ("graft", "graft_dsl", "asyncio", "contextlib", "anyio")
-_WAITS: Final = (verbs.signal, verbs.sleep, verbs.until, verbs.approval, receive)
 _PEER_COMMANDS: Final = ("start", "run", "signal", "cancel")
 
 
@@ -125,7 +123,7 @@ def _does_work(call: StepCall | Sleep) -> bool:
     target = call.spec.target
     if isinstance(target, PeerCall):
         return target.operation in _PEER_COMMANDS
-    return not (isinstance(call, Sleep) or (isinstance(target, BuiltIn) and target.verb in _WAITS))
+    return not (call.spec.is_wait or (isinstance(target, BuiltIn) and target.verb is receive))
 
 
 def _innermost_block(stack: _Stack, blocks: dict[str, list[_Block]]) -> tuple[_Block, _Frame] | None:
