@@ -107,7 +107,7 @@ def saga(do, undo, **options):
             (HOLD + AUDIT, "delete from seats", "tip partial_undo: the undo of `run_sql` reverses only a part"),
             ("", "", ""),
         ],
-        in_ci=[0, 1],
+        in_ci=[0],
     ),
 )
 def test_an_undo_must_reverse_its_step_or_add_a_record(do, undo, expected):
