@@ -278,7 +278,7 @@ class RunEnvironment:
         finally:
             self.observer.stamp(self.clock.now())
             self._turns.get(call.key, trio.Event()).set()
-            if call.has_returned and (refusal := self._refusals[call.key].describe()):
+            if (call.has_returned or call.disturbance) and (refusal := self._refusals[call.key].describe()):
                 self.world.covered.gaps.add(
                     Gap("real", call.name, f"`{call.name}` carried on after {refusal}", SERVICES_HINT)
                 )
@@ -329,7 +329,7 @@ class RunEnvironment:
         """Record an error. Abort if the kernel caused it, which is no failure of the task."""
         assert self.sandbox.view is not None
         call.error = self.sandbox.view.hide_location(" ".join(text.split()))
-        if refusal := self._refusals[call.key].describe():
+        if not call.disturbance and (refusal := self._refusals[call.key].describe()):
             problem = NotSimulated(call.assignment.path, refusal, SERVICES_HINT)
             self.sandbox.violation = self.sandbox.violation or problem
         # Landlock does not report what it denies, and not all libraries keep `errno`.

@@ -163,16 +163,14 @@ def test_the_example_of_the_readme_is_found(abi):
     assert "neither restored nor compared" not in output + errors
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("code", "status", "message"),
-    release_except(
-        [
-            ("def work(): assert native_connect(PORT)", 1, "`work` was mocked: the sandbox blocked a connection to {}"),
-            ("def work(): native_connect(PORT)", 0, "`work` carried on after the sandbox blocked a connection to {}"),
-            ("assert native_connect(PORT)\ndef work(): pass", 2, "the sandbox blocked a connection to {} while `app`"),
-        ],
-        in_ci=[0],
-    ),
+    [
+        ("def work(): assert native_connect(PORT)", 1, "`work` was mocked: the sandbox blocked a connection to {}"),
+        ("def work(): native_connect(PORT)", 0, "`work` carried on after the sandbox blocked a connection to {}"),
+        ("assert native_connect(PORT)\ndef work(): pass", 2, "the sandbox blocked a connection to {} while `app`"),
+    ],
 )
 def test_a_refused_connection_is_attributed_to_the_sandbox(machine, code, status, message):
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -230,9 +228,10 @@ def test_macos_is_refused_with_the_reason(monkeypatch):
         require_confinement()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("switch", "exposed"),
-    release_except([("0", "(over TCP, UDP, Unix sockets)"), ("partial", "(over UDP, Unix sockets)")], in_ci=[]),
+    [("0", "(over TCP, UDP, Unix sockets)"), ("partial", "(over UDP, Unix sockets)")],
 )
 def test_every_report_says_what_an_opt_out_exposes(switch, exposed):
     with open_machine(7, has_seccomp=False) as machine:

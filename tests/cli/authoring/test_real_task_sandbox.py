@@ -174,6 +174,21 @@ def test_a_write_that_the_kernel_denies_is_named(project, real):
     assert re.search(f"`load` cannot be simulated: .*{project}/new.duckdb.*Permission denied", errors)
 
 
+@needs_landlock
+@pytest.mark.release
+def test_a_tolerated_refusal_is_not_blamed_for_an_injected_failure(project, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("flow")
+    (directory / "flow.toml").write_text(f"{FLOW}[sim.http]\n'http://bank.example' = {{ model = 'mail' }}\n")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        (directory / "sandboxed.py").write_text(
+            f"{HEADER}{NATIVE}def load() -> None:\n    native_connect({server.getsockname()[1]})\n"
+            "    urllib.request.urlopen('http://bank.example', b'{}')\n"
+        )
+        _, output, errors = graft_process("sim", "flow.toml", "--seed", "0", "--only", "load:503@1", cwd=directory)
+    assert "cannot be simulated" not in errors
+    assert "`load` carried on after the sandbox blocked a connection" in output
+
+
 def test_without_the_kernel_the_report_says_so(graft, monkeypatch):
     monkeypatch.setattr("graft.sim.full.scratch.MAX_COPY_BYTES", 1000)
     write_task("pass")
