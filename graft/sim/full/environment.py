@@ -516,6 +516,12 @@ class RunEnvironment:
                 Gap("real", "", text, "to test partial writes, pass it a file that Python has opened")
             )
         world.covered.gaps.update(() if self._snapshot else self.router.gaps())
+        with unconfined():
+            expiring = [] if self.services is None else self.services.expiring_keys()
+        if name := next((name for name in expiring if not self._is_ignored(name)), ""):
+            text = f"keys with an expiry time, such as {name}, were not compared"
+            hint = "list locks and caches in [sim] ignore, and check other such keys with an invariant"
+            world.covered.gaps.add(Gap("real", "", text, hint))
 
 
 def _plain(value: Any) -> Any:

@@ -28,6 +28,7 @@ from graft.sim.heap import MICRO
 from graft.sim.services.links import Activity, Link, Sender, local_port
 from graft.sim.services.postgresql.state import PostgresqlDatabase
 from graft.sim.services.proxy import Proxy
+from graft.sim.services.redis.state import RedisDatabase
 from graft.sim.services.senders import MAX_ERRORS, BlockingSender, CoroutineSender, Pausable, start_tracing
 
 T = TypeVar("T")
@@ -142,6 +143,12 @@ class ServiceRun(trio.abc.Instrument):
         for variable, database in self._proxy.databases.items():
             if isinstance(database, PostgresqlDatabase) and sequences.get(variable):
                 database.advance_sequences(sequences[variable])
+
+    def expiring_keys(self) -> list[str]:
+        """Return the names of the Redis keys that `snapshot` omits."""
+        self._proxy.settle()
+        databases = [database for database in self._proxy.databases.values() if isinstance(database, RedisDatabase)]
+        return [name for database in databases for name in database.expiring_keys()]
 
     def note_modules(self, modules: Iterable[ModuleType]) -> None:
         """Find the connections in the variables of modules, which all tasks share."""

@@ -207,6 +207,10 @@ class RedisDatabase:
             snapshot[name] = Contents.of("published message", map(repr, dict.fromkeys(texts)), self._variable)
         return snapshot
 
+    def expiring_keys(self) -> list[str]:
+        """Return the names of the keys that `snapshot` omits."""
+        return [key.name for key in self._keys() if key.expires]
+
     def _channels(self) -> Iterator[tuple[str, list[str]]]:
         for channel, messages in self._published.items():
             yield f"{self._variable}/channels:{_text(channel)}", list(map(_text, messages))
