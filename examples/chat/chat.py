@@ -41,16 +41,17 @@ async def refund(order: str) -> str:
 
 
 SIMULATION = {
+    "params": {"max_turns": 1},
     "mock": {"say": {"returns": "Refund A17, please."}},
     "http": {"http://model.test": {"app": "simulation:model"}},
 }
 
 
 @app.flow(sim=SIMULATION)
-async def conversation() -> None:
+async def conversation(max_turns: int = 1000) -> None:
     history: list[ModelMessage] = []
     messages = graft.requests("say", str)
-    while True:
+    for _ in range(max_turns):
         message = None
         with graft.move_on_after("30d"):
             message = await anext(messages)

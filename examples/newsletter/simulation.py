@@ -4,7 +4,6 @@ import django
 from django.conf import settings
 from django.core.mail import DNS_NAME
 from django.core.management import call_command
-from django.db import connections
 
 settings.configure(
     INSTALLED_APPS=["news"],
@@ -23,7 +22,6 @@ def set_up():
     call_command("migrate")
     Subscriber.objects.create(pk=1, email="ada@example.com")
     Issue.objects.create(pk=1, subject="Hello")
-    connections.close_all()
 
 
 @app.flow(sim={"setup": "simulation:set_up"})

@@ -16,6 +16,7 @@ from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
 from tests.sim.real_flows import small_working_directory  # noqa: F401
+from tests.support.matrices import release_except
 from tests.support.terminals import graft_process
 
 HEADER = "import functools, socket, graft\nfrom graft import flow, task\n"
@@ -75,13 +76,16 @@ def failure_of(source, *, real=False):
 
 @pytest.mark.parametrize(
     ("body", "sim", "tasks", "fails"),
-    [
-        ("await profile()", {}, {"real": 0, "of": 1}, True),
-        ("await profile(); await greet()", {}, {"real": 1, "of": 2}, False),
-        ("await profile()", {"mock": {"profile": {"real": False}}}, {"real": 0, "of": 1}, False),
-        ("await profile(); await greet()", {"mock": {"greet": {"real": False}}}, {"real": 0, "of": 2}, True),
-        ("await graft.sleep(1)", {}, {"real": 0, "of": 0}, False),
-    ],
+    release_except(
+        [
+            ("await profile()", {}, {"real": 0, "of": 1}, True),
+            ("await profile(); await greet()", {}, {"real": 1, "of": 2}, False),
+            ("await profile()", {"mock": {"profile": {"real": False}}}, {"real": 0, "of": 1}, False),
+            ("await profile(); await greet()", {"mock": {"greet": {"real": False}}}, {"real": 0, "of": 2}, True),
+            ("await graft.sleep(1)", {}, {"real": 0, "of": 0}, False),
+        ],
+        in_ci=(0,),
+    ),
 )
 def test_real_fails_only_if_it_had_to_mock_and_ran_nothing(needs_server, body, sim, tasks, fails):
     report, missing = assess(needs_server(body, sim), real=True)
@@ -89,8 +93,8 @@ def test_real_fails_only_if_it_had_to_mock_and_ran_nothing(needs_server, body, s
     assert missing == ["--real had to mock every task that it reached: `profile`"] * fails
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("option", ["--seeds=1", pytest.param("--seed=0", marks=pytest.mark.release)])
+@pytest.mark.release
+@pytest.mark.parametrize("option", ["--seeds=1", "--seed=0"])
 def test_every_report_says_that_no_task_ran(needs_server, option):
     flow = write(needs_server("await profile()"))
     reports = ("--json", "--junit=sim.xml", "--html=sim.html")
@@ -245,13 +249,20 @@ async def main(): await provision()
 
 @pytest.mark.parametrize(
     ("body", "sim", "is_gap"),
-    [
-        ("STORE['done'] = True", {"setup": "judged:install"}, True),
-        ("client.send()", {"setup": "judged:install"}, True),
-        ("functools._fake = 1", {"setup": "judged:restore", "snapshot": "judged:library_state"}, True),
-        ("pathlib.Path('state').write_text('a')", {"setup": "judged:install", "snapshot": "judged:file_state"}, False),
-        ("STORE['cached'] = True", {}, False),
-    ],
+    release_except(
+        [
+            ("STORE['done'] = True", {"setup": "judged:install"}, True),
+            ("client.send()", {"setup": "judged:install"}, True),
+            ("functools._fake = 1", {"setup": "judged:restore", "snapshot": "judged:library_state"}, True),
+            (
+                "pathlib.Path('state').write_text('a')",
+                {"setup": "judged:install", "snapshot": "judged:file_state"},
+                False,
+            ),
+            ("STORE['cached'] = True", {}, False),
+        ],
+        in_ci=(0,),
+    ),
 )
 def test_a_task_that_uses_a_fake_is_a_gap(body, sim, is_gap):
     report, _ = assess(FAKES % (body, sim), real=True)

@@ -260,7 +260,9 @@ class Sandbox(ExitStack):
                 thread.join(JOIN_SECONDS)
 
     def _close_pools(self) -> None:
-        """Close the connections that SQLAlchemy keeps, which would lead the next run to this one's files."""
+        """Close the connections that SQLAlchemy and Django keep, which would lead the next run to this one's files."""
+        if (django := sys.modules.get("django.db")) is not None and sys.modules["django.conf"].settings.configured:
+            django.connections.close_all()
         connections = [connection for connection in self.connections if _is_open(connection)]
         if connections and (pool := sys.modules.get("sqlalchemy.pool")) is not None:
             for holder in gc.get_referrers(*connections):
