@@ -135,6 +135,15 @@ def test_a_cancelled_dag_runs_its_undos_and_finally(tier):
     assert result.course.steps == ("book", "book.undo", "unlock")
 
 
+@pytest.mark.parametrize("is_named", [False, True])
+def test_an_effect_that_a_cancellation_leaves_is_a_finding_only_if_it_is_named(is_named):
+    Path("flow.toml").write_text(DAG.replace('run = "pack"', 'run = "pack"\neffect = "once"'))
+    result = inject(prepare("flow.toml", "cancel" if is_named else "crash"), "pack[0]:cancel@end")
+    text = "the run was cancelled and compensated, but the effect of `pack` remains"
+    assert [finding.text for finding in result.findings] == [text] * is_named
+    assert any(symptom.step == text for symptom in result.symptoms) != is_named
+
+
 def test_only_the_first_and_the_last_item_of_a_map_are_targets():
     names = [trial.names[0] for trial in prepare("flow.toml").targeted_trials]
     assert names == ["book:late_error", "pack[0]:late_error", "unlock:late_error", "pack[3]:late_error"]

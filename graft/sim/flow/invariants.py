@@ -420,7 +420,7 @@ class InvariantChecker:
             if is_fault_free and run.status != "succeeded" and not is_replaced:
                 self._report_failure(run, is_reordered=is_reordered)
             if run.status != "succeeded":
-                self.check_compensation(run.start.id)
+                self.check_compensation(run.start.id, run.status)
         for invariant in self._simulation.invariants:
             is_violated = not self._holds(invariant) if invariant.kind == "at_end" else invariant.text not in self.seen
             if is_violated and invariant.kind in ("at_end", "eventually"):
@@ -439,7 +439,7 @@ class InvariantChecker:
         effects = self._effects.all
         self.committed.update(effect.key for effect in effects if effect.run == run and effect.path.startswith(prefix))
 
-    def check_compensation(self, run: str) -> None:
+    def check_compensation(self, run: str, status: str) -> None:
         """Report the effects that remain after a run was compensated."""
         if not any(effect.undoes and effect.run == run for effect in self._effects.all):
             return
@@ -453,10 +453,11 @@ class InvariantChecker:
             ):
                 continue
             if effect.run == run and effect.key not in self.committed and (mock is None or not mock.may_stay):
-                self._report_leftover(effect.name, effect.path)
+                self._report_leftover(effect.name, effect.path, status)
 
-    def _report_leftover(self, name: str, path: str) -> None:
-        text = f"the run failed and was compensated, but the effect of `{name}` remains"
+    def _report_leftover(self, name: str, path: str, status: str) -> None:
+        ending = "was cancelled and" if status == "cancelled" else "failed and was"
+        text = f"the run {ending} compensated, but the effect of `{name}` remains"
         hint = f"add an `undo`, or allow it with {mock_table(name)} may_stay = true"
         self.add(Finding("left_behind", name, text, hint), path)
 

@@ -746,7 +746,7 @@ class FlowWorld:
         """Check the other runs that have finished, once no flow is going to await them."""
         for run in self.others.runs.values():
             if run.is_finished and run.status != "succeeded":
-                self.checker.check_compensation(run.start.id)
+                self.checker.check_compensation(run.start.id, run.status)
         for run in self.others.unawaited_failures():
             if self._is_fault_free:
                 self.checker.add(self.others.unawaited_failure(run))
