@@ -17,8 +17,6 @@ from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespac
 from typing import Any, Final
 
 from graft.usercode.event_loops import CodeNames
-from graft_dsl.python.options import Configured
-from graft_dsl.python.steps import FlowFunction, Task
 
 MAX_ITEMS: Final = 1000  # of one container
 MAX_OBJECTS: Final = 100_000
@@ -56,15 +54,15 @@ class _Search:
 
     def _referents(self, value: Any) -> Iterable[Any]:
         kind = type(value)
-        if issubclass(kind, Task):
+        # The simulator may not import the language, so it knows these classes by name.
+        language_class = kind.__name__ if kind.__module__.startswith("graft_dsl.") else ""
+        if language_class == "Task":
             self.tasks.append(value.function)
             return ()
+        if language_class in ("FlowFunction", "Configured"):
+            return [value.__wrapped__]
         if kind is FunctionType:
             return self._function_referents(value)
-        if issubclass(kind, FlowFunction):
-            return [value.function]
-        if kind is Configured:
-            return [value.target]
         if kind is MethodType:
             return [value.__func__, value.__self__]
         if kind is functools.partial:
