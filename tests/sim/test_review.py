@@ -385,3 +385,20 @@ def test_the_outcome_depends_on_the_order_of_steps(body, module, expected):
     assert expected in result
     assert all(line.startswith("tip interleaving") for line in result.splitlines()), result
     assert bool(result) == bool(expected)
+
+
+@pytest.mark.release
+def test_handlers_are_interleaved_although_the_last_signal_may_come_first():
+    body = """
+        async def add(request):
+            await write(await read() + 1)
+            await request.reply()
+        async def serve():
+            async for request in graft.requests("add", int):
+                handlers.start_soon(add, request)
+        async with graft.open_nursery() as handlers, graft.open_nursery() as server:
+            server.start_soon(serve)
+            await signal("done")
+            server.cancel_scope.cancel()
+    """
+    assert review(simulator_of(body, faults=["task_crash"])).startswith("tip interleaving")

@@ -80,6 +80,7 @@ class RunProfile:
         targets: The ways to cancel it, and to let one of its steps fail after its effect.
         timings: The ways to vary the timing of its real steps that could change its outcome.
         cleanup: The paths of the steps that its async flows awaited in `finally`, `except` or `__aexit__`.
+        has_lost_wait: A wait ended without its answer, so other timings would bring other messages.
     """
 
     point_count: int
@@ -91,6 +92,7 @@ class RunProfile:
     targets: tuple[TaskPoint, ...] = ()
     timings: tuple[TaskPoint, ...] = ()
     cleanup: tuple[str, ...] = ()
+    has_lost_wait: bool = False
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:

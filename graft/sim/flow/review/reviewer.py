@@ -84,6 +84,9 @@ class Reviewer:
     def remarks(self) -> tuple[Remark, ...]:
         return tuple(self._remarks)
 
+    def has_succeeded(self, path: str) -> bool:
+        return self._statuses.get(path) == "succeeded"
+
     def add(self, result: Finding | Remark) -> None:
         if not self.is_enabled:
             return

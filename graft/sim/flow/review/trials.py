@@ -23,7 +23,7 @@ MESSAGE_SEEDS: Final = range(4, 36, 4)  # which slow no mocked step down
 
 def busiest_run(scenario: Scenario, baseline: FlowResult) -> FlowResult:
     """Return a run without faults in which many messages arrive. In the baseline, the last one may come first."""
-    if scenario.program is None or not scenario.should_end or len(baseline.course.prompted) < 2:
+    if scenario.program is None or not scenario.should_end or not baseline.course.has_lost_wait:
         return baseline
     runs = (run_trial(scenario, evolve(baseline.trial, seed=seed)) for seed in MESSAGE_SEEDS)
     finished = (run for run in runs if run.status == baseline.status)

@@ -941,6 +941,7 @@ class FlowWorld:
                 tuple(self._targets()),
                 tuple(TaskPoint(fault, site) for fault, site in self.review.points.items()),
                 tuple(self.review.cleanup_paths),
+                not all(map(self.review.has_succeeded, self.prompted)),
             ),
             coverage=self.checker.extend_coverage(coverage),
             helped=tuple(self.operators.unblocked),
