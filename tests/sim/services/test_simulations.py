@@ -58,15 +58,10 @@ def machine(server_programs):
         yield machine
 
 
-@pytest.mark.parametrize(
-    "source",
-    [
-        pytest.param(BILLING, marks=pytest.mark.slow, id="literal"),
-        pytest.param(BILLING.replace('"postgresql"', '"PostgreSQL".lower()'), marks=pytest.mark.release, id="computed"),
-    ],
-)
-def test_the_example_in_the_manual_is_found(machine, source):
-    (machine.home / "billing.py").write_text(source)
+@pytest.mark.release
+@pytest.mark.parametrize("kind", ['"postgresql"', '"PostgreSQL".lower()'], ids=["literal", "computed"])
+def test_the_example_in_the_manual_is_found(machine, kind):
+    (machine.home / "billing.py").write_text(BILLING.replace('"postgresql"', kind))
     code, output, errors = machine.graft("sim", "billing.py", *CRASHES, "--seeds", "4")
     assert code == 1, errors
     assert re.findall(r"```\n(`charge` .*)\n```", GUIDE)[0] in " ".join(output.split())
