@@ -44,8 +44,12 @@ FORBIDDEN: Final[Mapping[str, tuple[tuple[Any, tuple[str, ...]], ...]]] = {
 
 HARMLESS: Final = frozenset(
     {"graft.platform.processes", "graft.worker.processes.process_table", "graft.cli.render.terminal"}
+    | {f"graft.sim.services.{name}" for name in ("links", "proxy", "postgresql.backend")}
 )
-"""Exempt modules. Two only identify processes, of which the simulator starts none. One discards unread output."""
+"""Exempt modules. Two only identify processes, of which the simulator starts none. One discards unread output.
+
+The proxy may serve the background threads of a pool at any time.
+"""
 
 LIBRARIES: Final = tuple(
     {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}

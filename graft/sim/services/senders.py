@@ -60,7 +60,9 @@ class BlockingSender:
         return self.call.is_dead or self._scheduler.is_over
 
     def receive(self, link: Link) -> None:
-        pass
+        self.call.requests += 1
+        if self.call.requests > MAX_REQUESTS:
+            self.give_up(f"it sends more than {MAX_REQUESTS:,} requests", "give it less input, or sleep between polls")
 
     def announce(self, text: str) -> Verdict:
         if self.is_dead:
@@ -84,9 +86,6 @@ class BlockingSender:
         return self.call.refusals <= MAX_ERRORS
 
     def pause(self, link: Link) -> None:
-        self.call.requests += 1
-        if self.call.requests > MAX_REQUESTS:
-            self.give_up(f"it sends more than {MAX_REQUESTS:,} requests", "give it less input, or sleep between polls")
         if not self.is_dead and (seconds := self.call.draw_pause()):
             self._pause(link, seconds)
 
@@ -162,6 +161,7 @@ class CoroutineSender(BlockingSender):
 
     def receive(self, link: Link) -> None:
         """Wait until the coroutine has suspended, so that its frames stand still and virtual time can pass."""
+        super().receive(link)
         if not self.finished.is_set() and not self._is_in_blocking_call():
             self.finished.wait(MAX_STEP_SECONDS)
 

@@ -249,7 +249,9 @@ def test_overlapping_runs_lose_an_update_unless_they_lock_the_row(shop, style, l
     results = [overlap(simulator, seed) for seed in range(6)]
     assert {result.status for result in results} == {"succeeded"}
     assert any(result.findings for result in results) == (not lock)
-    assert [overlap(simulator, seed).findings for seed in range(6)] == [result.findings for result in results]
+    for seed, result in enumerate(results):
+        again = overlap(simulator, seed)
+        assert (again.findings, again.events) == (result.findings, result.events)
 
 
 DEADLOCK = """
@@ -300,6 +302,13 @@ def test_time_stands_still_while_a_trio_client_waits(shop):
     """
     simulator = shop(body, "import trio, urllib.parse")
     assert f"a crash at {commit_line()}, just after" in replay(simulator, "load:after@1")
+
+
+@pytest.mark.release
+def test_a_task_that_polls_without_sleeping_is_reported(shop, monkeypatch):
+    monkeypatch.setattr("graft.sim.services.senders.MAX_REQUESTS", 50)
+    with pytest.raises(NotSimulated, match="more than 50 requests"):
+        _ = shop("with psycopg.connect(URL) as db:\n    while True:\n        db.execute('select 1')").baseline
 
 
 @pytest.mark.release
