@@ -251,7 +251,7 @@ def test_overlapping_runs_lose_an_update_unless_they_lock_the_row(shop, style, l
     assert any(result.findings for result in results) == (not lock)
     for seed, result in enumerate(results):
         again = overlap(simulator, seed)
-        assert (again.findings, again.events) == (result.findings, result.events)
+        assert (again.findings, again.trace_hash) == (result.findings, result.trace_hash)
 
 
 DEADLOCK = """
