@@ -86,7 +86,7 @@ class _Search:
             return ()
         if cls is value:
             self._members += vars(cls).items()
-            return cls.__bases__
+            return list(cls.__bases__)
         # With slots, the state is a pair of tables.
         state = object.__getstate__(value)
         for table in state if isinstance(state, tuple) else (state,):
