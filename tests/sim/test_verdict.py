@@ -329,6 +329,20 @@ def test_the_async_task_of_an_app_runs_on_asyncio_and_its_threads_have_no_loop()
     assert assess(source, real=True)[0].tasks == {"real": 1, "of": 1}
 
 
+def test_a_real_task_that_waits_forever_reaches_its_timeout():
+    source = """
+    import asyncio
+    @task(timeout="30s")
+    async def work(): await asyncio.Future()
+    @flow
+    async def main():
+        try: await work()
+        except TimeoutError: pass
+    """
+    with closing(TestedFlow.of(write(source), 1, (), None, real=True).simulator) as simulator:
+        assert (simulator.baseline.status, simulator.baseline.findings) == ("succeeded", ())
+
+
 # Errors of a flow's function
 
 

@@ -716,7 +716,9 @@ class FlowWorld:
         if self.others.is_active and self._advance_others(idle_us):
             return
         if idle_us is None:
-            if not self._help():
+            # The timeout of a real task is a timer of its worker, which flow time does not know.
+            will_time_out = any(attempt.assignment.node.timeout_ms for attempt in self.steps.running.values())
+            if not will_time_out and not self._help():
                 self._stop_waiting(self._stuck_reason())
         elif idle_us > MIN_SKIP_US:
             if self.cluster.now_us - self.started_us + idle_us > self.max_flow_us:
