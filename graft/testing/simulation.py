@@ -305,6 +305,9 @@ class _Sweep:
         if self.strict:
             missing += [f"{advice.location}: {advice.message}" for advice in sweep.advice if advice.is_warning]
             missing += [gap.text for gap in simulator.coverage_report(sweep).gaps]
+        if simulator.untested_code(sweep):
+            mocked = (gap for gap in sweep.coverage.gaps if gap.subject in sweep.coverage.unrunnable)
+            missing += sorted(f"{gap.text}\n  {gap.hint}" for gap in mocked)
         if missing:
             raise AssertionError("\n".join(filter(None, [*missing, tested.exposure()])))
         return sweep

@@ -70,10 +70,10 @@ class ServiceRun(trio.abc.Instrument):
         self._senders: list[BlockingSender | None] = []  # None stands for the callbacks of the asyncio loop
         self._deferred = deque[Callable[[], None]]()
         self._parked: dict[Link, threading.Event] = {}
-        self._used: set[Link] = set()
+        self._used: dict[Link, None] = {}
         self._shared: dict[Link, Any] = {}  # the connections in the variables of modules
         self._main_coroutines: dict[TaskCall, Any] = {}
-        self._calls: set[TaskCall] = set()
+        self._calls: dict[TaskCall, None] = {}
         self._trio_step = ExitStack()
 
     # The start and end of the run
@@ -170,7 +170,7 @@ class ServiceRun(trio.abc.Instrument):
 
     async def adopt(self, call: TaskCall) -> None:
         """Attribute the requests of the current Trio task, and of the tasks that it starts, to a call."""
-        self._calls.add(call)
+        self._calls[call] = None
         sending_call.set(call)
         await trio.lowlevel.checkpoint()
 
@@ -265,7 +265,7 @@ class ServiceRun(trio.abc.Instrument):
     # In the threads of links
 
     def _find_sender(self, link: Link) -> Sender | None:
-        self._used.add(link)
+        self._used[link] = None
         senders = self._senders[-1:]
         return (senders[0] or link.sender) if senders else None
 

@@ -201,6 +201,19 @@ def test_other_databases_are_out_of_reach(proxy):
     assert task.reasons == ["it runs CREATE DATABASE"]
 
 
+@pytest.mark.parametrize(
+    "sql",
+    ["select 1; alter role graft password 'x'", "create user app", "grant connect on database postgres to public"],
+)
+def test_the_roles_of_a_test_server_cannot_be_changed(proxy, sql):
+    task = send_as(proxy, ScriptedTask())
+    with connect(autocommit=True) as db:
+        db.execute("grant select on t to public")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            db.execute(sql)
+    assert len(task.reasons) == 1
+
+
 def test_encryption_is_declined(proxy):
     with socket.create_connection(next(iter(proxy.addresses))) as client:
         client.sendall((8).to_bytes(4) + (80877103).to_bytes(4))

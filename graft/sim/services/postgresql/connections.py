@@ -26,6 +26,7 @@ class Server(msgspec.Struct, frozen=True):
         database: An existing database, to connect to while creating others. It is never changed.
         owner: The name of the simulation. It is the `application_name` of Graft's connections, and the prefix of the
             names of its databases.
+        is_private: Whether the server itself is discarded with the simulation.
     """
 
     host: str
@@ -34,6 +35,7 @@ class Server(msgspec.Struct, frozen=True):
     password: str
     database: str
     owner: str
+    is_private: bool = False
 
     def __repr__(self) -> str:
         return f"<PostgreSQL at {self.address}>"  # without the password

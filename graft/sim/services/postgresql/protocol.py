@@ -230,9 +230,13 @@ class PostgresqlProtocol:
         self._has_failed = self._is_implicit = False
         self._output.append(Message(messages.READY, self._status))
 
+    def _is_refused(self, statement: Statement) -> bool:
+        """Return whether a statement would outlast the simulation's database."""
+        return statement.role is Role.SERVER_WIDE or (statement.changes_roles and not self._database.has_private_server)
+
     def _query(self, sql: bytes) -> None:
         statements = split_statements(sql)
-        if len(statements) > 1 and not any(part.role in (*CONTROL, Role.SERVER_WIDE) for part in statements):
+        if len(statements) > 1 and not any(part.role in CONTROL or self._is_refused(part) for part in statements):
             role = Role.SESSION if all(part.role is Role.SESSION for part in statements) else Role.DATA
             statements = [Statement(sql, tuple(word for part in statements for word in part.words), role)]
         self._exchange()
@@ -275,7 +279,7 @@ class PostgresqlProtocol:
         verdict = self._judge(statement, is_simple=is_simple)
         if self._has_failed:
             return
-        if statement.role is Role.SERVER_WIDE:
+        if self._is_refused(statement):
             name = " ".join(statement.words[:2]).upper()
             self._link.give_up(f"it runs {name}", "a simulation may change only the objects in its own database")
             self._fail(messages.error("42501", f"{name} is not allowed in a simulation"), is_simple=is_simple)

@@ -102,7 +102,7 @@ def _private_server(parent: Path, owner: str) -> Iterator[Server]:
         command = ["/bin/sh", "-c", f"{shlex.join(initdb)} >/dev/null && exec {shlex.join(postgres)}"]
         # SIGQUIT stops the server without a checkpoint. Unlike SIGKILL, it lets the server free its shared memory.
         with running_server("PostgreSQL", command, directory, partial(_is_ready, directory), signal.SIGQUIT):
-            yield Server(str(directory), PORT, USER, "", "postgres", owner)
+            yield Server(str(directory), PORT, USER, "", "postgres", owner, is_private=True)
 
 
 def find_programs() -> Path:

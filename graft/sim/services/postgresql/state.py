@@ -91,6 +91,7 @@ class PostgresqlDatabase:
     Attributes:
         name: Its name, which is the only one that the proxy may admit.
         resets: The number of resets so far.
+        has_private_server: Whether tasks may change the server's roles.
     """
 
     def __init__(self, variable: str, server: Server) -> None:
@@ -98,6 +99,7 @@ class PostgresqlDatabase:
         self._variable = variable
         self._server = server
         self.resets = 0
+        self.has_private_server = server.is_private
         self._last_read: dict[str, Table] = {}
         with explained(f"create a database for {variable}"):
             # Only that thread is allowed to reach the server. Tasks must go through the proxy.

@@ -40,6 +40,7 @@ _ROLES: Final = {
         for noun in ("database", "tablespace", "system", "subscription")
     },
 }
+_SHARED_OBJECTS: Final = frozenset(("on", noun) for noun in ("database", "tablespace", "parameter"))
 _CATALOGS: Final = frozenset({"pg_catalog", "pg_type"})
 _TOKEN: Final = re.compile(
     rb"""
@@ -70,6 +71,16 @@ class Statement(NamedTuple):
         if self.role not in (Role.DATA, Role.SELF_COMMITTING) or not _CATALOGS.isdisjoint(self.words):
             return False
         return self.words[:1] != ("select",) or "from" in self.words
+
+    @property
+    def changes_roles(self) -> bool:
+        """Whether it changes roles or privileges that all databases of the server share."""
+        verb, noun, following = (*self.words, "", "", "")[:3]
+        if verb in ("grant", "revoke"):
+            return "on" not in self.words or not _SHARED_OBJECTS.isdisjoint(pairwise(self.words))
+        if verb in ("create", "alter", "drop") and noun in ("role", "user", "group"):
+            return (noun, following) != ("user", "mapping")
+        return verb in ("drop", "reassign") and noun == "owned"
 
     @property
     def creates_temporary(self) -> bool:
