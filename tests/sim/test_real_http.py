@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from graft.errors import InvalidFlow, UsageError
+from graft.sim.flow.sweep import FlowSweep
 from tests.sim.real_flows import findings, problems, real_flow, sweep_tasks
 from tests.support.matrices import release_unless
 
@@ -122,6 +123,19 @@ def test_an_app_is_confined(url):
     with pytest.raises(UsageError, match=r"`real_code:app` cannot be simulated: .*outside"):
         routed(url, "app = 'real_code:app'", charge("requests"), module=app)
     assert not Path("outside").exists()
+
+
+@pytest.mark.parametrize("is_found", [True, False])
+def test_an_app_is_a_gap_only_if_no_run_has_changed_its_state(url, monkeypatch, is_found):
+    app = "from fastapi import FastAPI\napp = FastAPI()\n@app.post('/charges')\ndef charge(data: dict):\n"
+    app += f"    if {is_found} and data['item']:\n        append('charges', 1)\n"
+    body = "import requests\nrequests.post(URL, json={'item': os.environ.get('ITEM')})"
+    simulator = routed(url, "app = 'real_code:app'", body, module=app)
+    assert any("the state of the app" in gap.text for gap in simulator.baseline.coverage.gaps)
+    sweep = FlowSweep()
+    monkeypatch.setenv("ITEM", "mug")
+    sweep.add(simulator.run_seed(0, frozenset()))
+    assert any("the state of the app" in gap.text for gap in simulator.coverage_report(sweep).gaps) != is_found
 
 
 def test_a_retry_gets_the_same_recorded_sequence(url):

@@ -51,6 +51,7 @@ class FlowCoverage:
     unchecked_undos: set[str] = Factory(set)  # the undos that a model had to trust
     calls: dict[str, Node] = Factory(dict)  # the steps of async flows, and their undos and checks
     gaps: set[Gap] = Factory(set)  # those that a single run shows
+    closed_gaps: set[Gap] = Factory(set)  # those that a run has disproved, although another one may show them
     mocked: set[str] = Factory(set)  # the functions and commands that could have been real
     task_faults: set[str] = Factory(set)  # the names of the faults that were injected inside tasks
     unrunnable: set[str] = Factory(set)  # the tasks that `--real` had to mock
@@ -68,6 +69,7 @@ class FlowCoverage:
         self.unchecked_undos |= other.unchecked_undos
         self.calls |= other.calls
         self.gaps |= other.gaps
+        self.closed_gaps |= other.closed_gaps
         self.mocked |= other.mocked
         self.task_faults |= other.task_faults
         self.unrunnable |= other.unrunnable

@@ -343,7 +343,8 @@ class FlowSimulator:
         declared = self.scenario.cluster.graph.plan.hooks  # a simulated flow has no history, and so no anomalies
         nodes |= {hooks.step_name(hook.name): hook for hook in declared if hook.name != hooks.ANOMALY_EVENT}
         gaps += _real_step_gaps(self.scenario, covered)
-        gaps += sorted(covered.gaps | self.baseline.coverage.gaps, key=lambda gap: gap.text)
+        closed = covered.closed_gaps | self.baseline.coverage.closed_gaps
+        gaps += sorted((covered.gaps | self.baseline.coverage.gaps) - closed, key=lambda gap: gap.text)
         if self._has_untested_end():
             text = f"the flow did not end in {MAX_ROUNDS} rounds of calls, so runs stopped without their final checks"
             gaps.append(Gap("endless", "", text, "if it should end, set results or params in [sim] that end it sooner"))

@@ -515,7 +515,8 @@ class RunEnvironment:
             world.covered.gaps.add(
                 Gap("real", "", text, "to test partial writes, pass it a file that Python has opened")
             )
-        world.covered.gaps.update(() if self._snapshot else self.router.gaps())
+        if not self._snapshot:
+            self.router.note_gaps()
         with unconfined():
             expiring = [] if self.services is None else self.services.expiring_keys()
         if name := next((name for name in expiring if not self._is_ignored(name)), ""):

@@ -7,7 +7,7 @@ import re
 import threading
 from base64 import b64decode
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -202,10 +202,13 @@ class HttpRouter:
                 state |= snapshot_value(f"app.{name}", value, depth=0)
         return state
 
-    def gaps(self) -> Iterator[Gap]:
-        for app in () if self._app_variables or self.app_files - {""} else sorted(self._changed_apps):
+    def note_gaps(self) -> None:
+        """Record whether the state of the apps was found. In some runs, no request may have changed it."""
+        covered = self._world.covered
+        gaps = covered.closed_gaps if self._app_variables or self.app_files - {""} else covered.gaps
+        for app in self._changed_apps:
             hint = "return it from a [sim] snapshot function; --real also finds it in the public variables of a module"
-            yield Gap("real", app, f"the state of the app `{app}` was not found, and so not compared", hint)
+            gaps.add(Gap("real", app, f"the state of the app `{app}` was not found, and so not compared", hint))
 
     def _route(self, request: Request) -> HttpRoute | None:
         prefixes = [prefix for prefix in self._routes if f"{request.location}/".startswith(prefix)]
