@@ -1,0 +1,25 @@
+"""Both rows commit together, and a retry accepts the rows that exist."""
+
+import os
+
+import psycopg
+
+from graft import Retry, flow, task
+
+
+def prepare() -> None:
+    with psycopg.connect(os.environ["DATABASE_URL"]) as db:
+        db.execute("create table invoices (id text primary key, cents int not null)")
+        db.execute("create table payments (charge text primary key, invoice text references invoices)")
+
+
+@task(retry=Retry(3))
+def record(invoice: str, charge: str, cents: int) -> None:
+    with psycopg.connect(os.environ["DATABASE_URL"]) as db:
+        db.execute("insert into invoices values (%s, %s) on conflict do nothing", [invoice, cents])
+        db.execute("insert into payments values (%s, %s) on conflict do nothing", [charge, invoice])
+
+
+@flow(sim={"services": {"DATABASE_URL": "postgresql"}, "setup": "invoice_conflict_corrected:prepare"})
+async def invoice_paid(invoice: str = "in_1", charge: str = "ch_1", cents: int = 4900) -> None:
+    await record(invoice, charge, cents)
