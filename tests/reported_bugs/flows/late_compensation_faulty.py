@@ -1,4 +1,4 @@
-"""A booking is noted for compensation only after its step returns, so one that commits and is then interrupted stays."""
+"""A booking is noted for compensation only after its step returns, so one that commits and then fails stays."""
 
 import os
 

@@ -1,0 +1,51 @@
+"""Simulations of the model-written pairs of faulty and corrected flows. See README.md."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.forking import graft_command
+from tests.support.programs import server_programs as server_programs
+
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("server_programs")]
+
+FLOWS = Path(__file__).parent / "flows"
+NAMES = sorted(path.name.removesuffix("_corrected.py") for path in FLOWS.glob("*_corrected.py"))
+
+# A part of the finding for each bug that the simulator detects.
+FINDINGS = {
+    "abandoned_handler": "restarted without answering the request `price`",
+    "invoice_conflict": "`record` cannot recover",
+    "offset_backfill": "`fill_domains` is not safe to retry",
+    "popped_job": "`drain` is not safe to retry",
+    "quota_expiry": "`count_call` is not safe to retry",
+    "webhook_marker": "`grant` is not safe to retry",
+}
+
+
+def simulate(file, directory):
+    shutil.copy(FLOWS / file, directory)
+    command = [*graft_command(), "sim", file, "--real", "--seeds", "8"]
+    return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_corrected_flow_passes(name, tmp_path):
+    result = simulate(f"{name}_corrected.py", tmp_path)
+    assert result.returncode == 0, result.stdout
+    assert "no violations" in result.stdout
+
+
+@pytest.mark.parametrize("name", FINDINGS)
+def test_a_detected_bug_is_still_detected(name, tmp_path):
+    result = simulate(f"{name}_faulty.py", tmp_path)
+    assert result.returncode == 1, result.stdout
+    assert FINDINGS[name] in result.stdout
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in FINDINGS])
+def test_a_missed_bug_is_simulated_without_a_finding(name, tmp_path):
+    result = simulate(f"{name}_faulty.py", tmp_path)
+    assert result.returncode == 0, f"If this finding is about the bug, add it to FINDINGS:\n{result.stdout}"
