@@ -18,6 +18,7 @@ NAMES = sorted(path.name.removesuffix("_corrected.py") for path in FLOWS.glob("*
 FINDINGS = {
     "abandoned_handler": "restarted without answering the request `price`",
     "invoice_conflict": "`record` cannot recover",
+    "late_compensation": "1 row instead of 0 in DATABASE_URL:bookings",
     "offset_backfill": "`fill_domains` is not safe to retry",
     "popped_job": "`drain` is not safe to retry",
     "quota_expiry": "`count_call` is not safe to retry",
@@ -27,7 +28,9 @@ FINDINGS = {
 
 def simulate(file, directory):
     shutil.copy(FLOWS / file, directory)
-    command = [*graft_command(), "sim", file, "--real", "--seeds", "8"]
+    # The late compensation shows only under a rare combination of faults, so it needs the default sweep.
+    seeds = [] if file.startswith("late_compensation") else ["--seeds", "8"]
+    command = [*graft_command(), "sim", file, "--real", *seeds]
     return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
