@@ -14,7 +14,7 @@ from graft.sim.flow.exploration import fault_points, named_trial
 from graft.sim.flow.faults import RunProfile
 from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE
-from graft.testing.exposures import report_exposure
+from graft.testing.notices import report_notice
 from graft.testing.simulation import TestedFlow
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def fault_plans(
         )
     tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
     if notice := tested.exposure():
-        report_exposure(notice)
+        report_notice(notice)
 
     def plans(profile: RunProfile, *variant: str) -> SearchStrategy[FaultPlan]:
         names = [fault.name for fault in fault_points(tested.simulator, profile)]

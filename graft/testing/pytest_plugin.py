@@ -1,6 +1,6 @@
 """A pytest plugin that collects each case in `*.flowtest.toml` as a test. Disable it with `-p no:graft`.
 
-It also lists the simulations that were not completely confined, in the terminal summary.
+It also shows the notices of simulations with real tasks in the terminal summary.
 
 pytest loads it wherever Graft is installed, so it imports the rest of Graft only when it finds such a file.
 """
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from graft.testing.exposures import collect_exposures
+from graft.testing.notices import collect_notices
 
 if TYPE_CHECKING:
     from graft.sim.flow.cases import CaseResult
@@ -33,11 +33,11 @@ if hasattr(pytest, "version_tuple"):  # new in pytest 7
 def pytest_configure(config: pytest.Config) -> None:
     stack = ExitStack()
     config.add_cleanup(stack.close)
-    config.pluginmanager.register(ExposureSummary(stack.enter_context(collect_exposures())))
+    config.pluginmanager.register(NoticeSummary(stack.enter_context(collect_notices())))
 
 
-class ExposureSummary:
-    """The summary of incompletely confined simulations. Notices travel on reports, which pytest-xdist forwards."""
+class NoticeSummary:
+    """The summary of the notices. They travel on reports, which pytest-xdist forwards."""
 
     def __init__(self, pending: list[str]) -> None:
         self._pending = pending
@@ -47,15 +47,15 @@ class ExposureSummary:
     def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
         outcome = yield
         if self._pending:
-            outcome.get_result().graft_exposures = self._pending.copy()
+            outcome.get_result().graft_notices = self._pending.copy()
             self._pending.clear()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._received += getattr(report, "graft_exposures", ())
+        self._received += getattr(report, "graft_notices", ())
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         if notices := dict.fromkeys([*self._received, *self._pending]):
-            terminalreporter.section("graft: unconfined simulations", yellow=True)
+            terminalreporter.section("graft: limits of the simulations", yellow=True)
             for notice in notices:
                 terminalreporter.line(notice)
 

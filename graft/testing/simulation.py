@@ -31,8 +31,8 @@ from graft.sim.full.protection import SWITCH, exposure, require_confinement
 from graft.sim.full.scratch import shared_view
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
-from graft.testing.exposures import report_exposure
 from graft.testing.monkeypatches import Monkeypatches
+from graft.testing.notices import report_notice
 
 if TYPE_CHECKING:
     from graft.app.simulation.advice import FlowDecl
@@ -94,6 +94,12 @@ class TestedFlow:
         finding = explain_finding(self.declared, self.simulator.scenario, finding, result)
         lines = [format_counterexample(finding, result), self.exposure(), self.replay_command(result, explore=explore)]
         return AssertionError("\n".join(filter(None, lines)))
+
+    def describe_gaps(self, sweep: FlowSweep) -> str:
+        """Describe what a sweep has left untested, or return ""."""
+        coverage = self.simulator.coverage_report(sweep)
+        lines = [f"  not tested: {gap.text}" for gap in coverage.gaps]
+        return "\n".join([f"{self.flow}: {coverage.real_share}", *lines]) if lines else ""
 
     def replay_command(self, result: FlowResult, *, explore: bool) -> str:
         """Return the command that reproduces a run."""
@@ -208,8 +214,8 @@ class simulate:
         services = () if self.tier == CORE else declared_services(sweep.flow, may_import=self.real)
         if services or (self.real and os.environ.get(SWITCH) != "0"):
             run = partial(sweep.run_without, Monkeypatches.find())
-            return call_confined(run, [next_seed, check, report_exposure], services)
-        return sweep.run(next_seed, check, report_exposure)
+            return call_confined(run, [next_seed, check, report_notice], services)
+        return sweep.run(next_seed, check, report_notice)
 
     def _seeds(self) -> Iterator[int]:
         is_empty = True
@@ -262,7 +268,7 @@ class _Sweep:
         Args:
             next_seed: Returns the next seed, or None after the last.
             check: Applies the test's claim to a result, given the command that reproduces it.
-            report: Receives the notice about exposed data, if there is one.
+            report: Receives the notices about exposed data and coverage gaps.
             imported: Receives the project's files that the compiler imports, which it does in a fork.
         """
         try:
@@ -279,7 +285,10 @@ class _Sweep:
             with closing(tested.simulator):
                 if notice := tested.exposure():
                     report(notice)
-                return self._simulate(tested, iter(next_seed, None), check)
+                sweep = self._simulate(tested, iter(next_seed, None), check)
+                if self.real and (notice := tested.describe_gaps(sweep)):
+                    report(notice)
+                return sweep
         finally:
             shared_view.discard()
 

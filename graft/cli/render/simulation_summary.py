@@ -71,8 +71,7 @@ class Assessment:
     @property
     def real_share(self) -> str:
         """The end of the verdict, such as `; 1 of 8 tasks ran for real`, or "" for a flow without tasks."""
-        tasks = self.coverage.tasks
-        return f"; {tasks['real']} of {counted(tasks['of'], 'task')} ran for real" if tasks["of"] else ""
+        return f"; {self.coverage.real_share}" if self.coverage.tasks["of"] else ""
 
     @property
     def _outcome(self) -> str:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from attrs import Factory, asdict, define, frozen
 
 from graft.expressions import Tree, brief, free_vars
+from graft.formatting import counted
 from graft.plan import Node
 from graft.plan.sim_settings import mock_table
 from graft.plan.undo_blocks import SUFFIX
@@ -108,6 +109,10 @@ class CoverageReport:
     mocked: tuple[str, ...] = ()
     task_faults: Mapping[str, Mapping[str, int]] = Factory(dict)
     tasks: Mapping[str, int] = Factory(lambda: {"real": 0, "of": 0})
+
+    @property
+    def real_share(self) -> str:
+        return f"{self.tasks['real']} of {counted(self.tasks['of'], 'task')} ran for real"
 
     def record(self) -> dict[str, Any]:
         """Return the JSON form."""

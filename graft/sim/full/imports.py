@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
+from traceback import walk_tb
 from typing import Any
 
 from graft.errors import UsageError
@@ -64,7 +65,15 @@ def importing(target: str) -> Iterator[ScratchView | None]:
         except Exception as error:
             if refusal := refusals.describe():
                 raise UsageError(f"{refusal} while `{target}` was imported", hint=SERVICES_HINT) from error
+            if _is_unset_variable(error):
+                problem = f"`{target}` reads the environment variable {error.args[0]}, which is not set"
+                raise UsageError(problem, hint=f"export it; {SERVICES_HINT}") from error
             raise
+
+
+def _is_unset_variable(error: Exception) -> bool:
+    *_, (frame, _) = walk_tb(error.__traceback__)
+    return isinstance(error, KeyError) and frame.f_code is type(os.environ).__getitem__.__code__
 
 
 def import_callable(target: str, base: Path) -> Callable[..., Any]:

@@ -39,8 +39,9 @@ SWITCH: Final = "GRAFT_SIM_CONFINE"
 REQUIRED: Final = (FILES, TRUNCATION, "TCP", "signals", "Unix sockets")
 NOT_OWNED: Final = "this process belongs to another program"
 SERVICES_HINT: Final = (
-    "to give tasks a disposable PostgreSQL or Redis server, name the variable that holds its address in "
-    '[sim.services], as in DATABASE_URL = "postgresql"; route HTTP requests with [sim.http]'
+    "for a disposable database, read its address from an environment variable, and declare that in [sim.services], "
+    'as in DATABASE_URL = "postgresql" or REDIS_URL = "redis"; route HTTP requests with [sim.http]\n'
+    'in Python, that is @flow(sim={"services": {"DATABASE_URL": "postgresql"}})'
 )
 
 # These variables inform spawned processes.

@@ -16,8 +16,8 @@ import pytest
 from graft.errors import InvalidFlow, UsageError
 from graft.platform.processes import children_of
 from graft.testing import fault_plans, simulate
-from graft.testing.exposures import collect_exposures
 from graft.testing.monkeypatches import Monkeypatches
+from graft.testing.notices import collect_notices
 from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.processes import kill_marked, marked
 from tests.support.waiting import until_sync
@@ -201,14 +201,15 @@ def test_ending_the_test_process_ends_a_busy_simulation(number, tmp_path):
 
 @pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["-p", "xdist.plugin", "-n", "1"], ["--import-mode=importlib"]])
-def test_a_test_module_can_be_the_flow_file_and_the_summary_names_unconfined_flows(options):
+def test_a_test_module_can_be_the_flow_file_and_the_summary_names_gaps_and_unconfined_flows(options):
     Path("checks").mkdir()
     Path("checks/test_fee.py").write_text(
         "import pytest\n"
         "from graft import flow, task\n"
         "from graft.testing import simulate\n"
         "@task\ndef charge() -> int:\n    return 5\n"
-        "@flow\nasync def fee() -> int:\n    return await charge()\n"
+        "@task\ndef waive() -> int:\n    return 0\n"
+        "@flow\nasync def fee() -> int:\n    return await charge() or await waive()\n"
         "@simulate(fee, real=True, seeds=1)\n"
         "def test_object(run, tmp_path):\n    (tmp_path / 'status').write_text(run.status)\n"
         "def test_file():\n    simulate(__file__, real=True, seeds=1).play()\n"
@@ -218,7 +219,9 @@ def test_a_test_module_can_be_the_flow_file_and_the_summary_names_unconfined_flo
     )
     output = run_pytest(*options).stdout
     assert "3 passed" in output, output
-    assert "flow.toml: " in output.partition("unconfined simulations")[2]
+    summary = output.partition("limits of the simulations")[2]
+    assert "flow.toml: " in summary
+    assert "test_fee.py: 1 of 2 tasks ran for real\n  not tested: " in summary
 
 
 # Databases
@@ -253,7 +256,7 @@ def test_an_undeclared_database_is_out_of_reach(switch, untouched_database, monk
 @pytest.mark.parametrize("switch", ["", "0"])
 def test_a_flow_with_services_gets_a_disposable_database(switch, untouched_database, monkeypatch):
     monkeypatch.setenv("GRAFT_SIM_CONFINE", switch)
-    with collect_exposures() as notices, pytest.raises(AssertionError, match=r"not safe to retry.*DATABASE_URL:fees"):
+    with collect_notices() as notices, pytest.raises(AssertionError, match=r"not safe to retry.*DATABASE_URL:fees"):
         simulate(write_flow(CHARGE, sim=SERVICES), seeds=8).play()
     assert bool(notices) == (switch == "0")
 
@@ -345,7 +348,7 @@ def test_an_unconfined_simulation_sees_patches_and_reports_its_exposure(switch, 
     def claim(result):
         assert result.outputs != {"value": "fake"}, "it is the fake"
 
-    with collect_exposures() as notices, pytest.raises(AssertionError, match="it is the fake") as failure:
+    with collect_notices() as notices, pytest.raises(AssertionError, match="it is the fake") as failure:
         simulate(flow, real=real, seeds=1).play(claim)
     (notice,) = notices
     assert "database" in notice
@@ -353,6 +356,6 @@ def test_an_unconfined_simulation_sees_patches_and_reports_its_exposure(switch, 
 
 
 def test_a_simulation_without_real_tasks_exposes_nothing():
-    with collect_exposures() as notices:
+    with collect_notices() as notices:
         simulate(write_flow("pass"), seeds=1).play()
     assert notices == []

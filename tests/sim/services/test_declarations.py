@@ -9,6 +9,7 @@ from graft.app.flows.loading import compile_flow
 from graft.app.simulation.declarations import UNREACHABLE, check_services, declared_services
 from graft.app.simulation.other_flows import with_other_flows
 from graft.errors import InvalidFlow, UsageError
+from tests.support.terminals import graft_process
 
 SERVICES = (("URL", "redis"),)
 FLOW = "[nodes.a]\nrun = 'true'\n"
@@ -82,6 +83,13 @@ def test_a_computed_declaration_is_found_without_the_real_address(monkeypatch):
     python_flow("settings()", "import os\nraise ConnectionError(os.environ['URL'])")
     with pytest.raises(UsageError, match=f"(?s)computes its `sim` settings.*{UNREACHABLE}.*as a literal"):
         declared_services(flow, may_import=True)
+
+
+@pytest.mark.slow
+def test_an_undeclared_variable_that_is_not_set_gets_a_hint():
+    flow = python_flow("{}", "import os\nURL = os.environ['ORDERS_URL']")
+    code, _, err = graft_process("sim", flow, "--real")
+    assert (code, "ORDERS_URL, which is not set" in err, "[sim.services]" in err) == (2, True, True)
 
 
 def test_a_started_flow_may_need_only_the_services_of_the_simulated_one():

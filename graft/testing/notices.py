@@ -1,4 +1,4 @@
-"""Notices about the real data that incompletely confined simulations expose.
+"""Notices about simulations with real tasks: the data that they exposed, and what they did not test.
 
 They are not warnings, which would fail a suite that runs with `-W error`. The pytest plugin shows them in its terminal
 summary. It imports this module wherever Graft is installed, so this module imports nothing else of Graft.
@@ -14,7 +14,7 @@ _collectors: list[list[str]] = []
 
 
 @contextmanager
-def collect_exposures() -> Iterator[list[str]]:
+def collect_notices() -> Iterator[list[str]]:
     """Yield a list that receives the notices of the block."""
     _collectors.append([])
     try:
@@ -23,7 +23,7 @@ def collect_exposures() -> Iterator[list[str]]:
         _collectors.pop()
 
 
-def report_exposure(notice: str) -> None:
+def report_notice(notice: str) -> None:
     """Pass a notice to the innermost collector, or print it if there is none."""
     if _collectors:
         _collectors[-1].append(notice)
