@@ -88,7 +88,7 @@ def test_a_computed_declaration_is_found_without_the_real_address(monkeypatch):
 @pytest.mark.slow
 def test_an_undeclared_variable_that_is_not_set_gets_a_hint():
     flow = python_flow("{}", "import os\nURL = os.environ['ORDERS_URL']")
-    code, _, err = graft_process("sim", flow, "--real")
+    code, _, err = graft_process("sim", flow, "--real", cwd=Path.cwd())
     assert (code, "ORDERS_URL, which is not set" in err, "[sim.services]" in err) == (2, True, True)
 
 
