@@ -110,7 +110,7 @@ def test_setup_and_snapshot_cover_other_state():
 @pytest.mark.parametrize(
     ("key", "module", "message"),
     [
-        ("setup", "def f(): 1 / 0", "`real_code:f` failed: ZeroDivisionError"),
+        ("setup", "def f(): 1 / 0", "`real_code:f` failed at real_code.py:[0-9]+: ZeroDivisionError"),
         ("setup", "def f(): Path(__file__).with_name('x').touch()", "`real_code:f` cannot be simulated"),
         ("setup", "async def f(): pass", "is `async`"),
         ("setup", "f = 1", "is not callable"),

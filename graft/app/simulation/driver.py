@@ -149,7 +149,10 @@ class TierRuns:
 
 @frozen
 class SweepSummary:
-    """The coverage of a sweep. `reruns` holds the full-tier results, if any."""
+    """The coverage of a sweep. `reruns` holds the full-tier results, if any.
+
+    `untried` counts the runs with a targeted fault for which there were too few seeds.
+    """
 
     sweep: FlowSweep
     missing: Sequence[str]
@@ -157,6 +160,7 @@ class SweepSummary:
     reruns: FlowSweep | None = None
     coverage: CoverageReport = Factory(CoverageReport)
     advice: Sequence[Advice] = ()
+    untried: int = 0
 
     @property
     def seconds(self) -> float:
@@ -178,6 +182,7 @@ class SweepSummary:
             "advice": [advice.record() for advice in self.advice],
             "explored": {name: {"tried": fault.tried, "of": fault.there_are} for name, fault in sweep.explored.items()},
             "additional": {"runs": sweep.additional.total(), "statuses": dict(sorted(sweep.additional.items()))},
+            "untried_targeted_runs": self.untried,
             "again": None if reruns is None else {"runs": reruns.seeds, "faults": dict(sorted(reruns.fired.items()))},
         }
 
@@ -297,7 +302,10 @@ def _sweep(flow: str, tiers: Sequence[TierRuns], options: SimulationOptions, rep
     coverage = explain_coverage(first.compiled.declared, coverage)
     advice = advise(first.compiled.declared, first.simulator, first.sweep, partial(first.options.rerun_command, flow))
     reruns = tiers[1].sweep if len(tiers) > 1 else None
-    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice))
+    untried = 0
+    if not (options.explore or is_interrupted):
+        untried = len(first.simulator.targeted_trials) - first.sweep.additional.total()
+    reporter.finished(first, SweepSummary(first.sweep, missing, len(reported), reruns, coverage, advice, untried))
     if options.save_seeds is not None:
         failures = [failure for tier in tiers for failure in tier.sweep.findings.values()]
         findings = {failure.first.drawn_from or failure.first.seed: failure.finding.text for failure in failures}

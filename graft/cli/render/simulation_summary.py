@@ -179,6 +179,14 @@ def statistics_lines(summary: SweepSummary, paint: Paint) -> Iterator[str]:
     if sweep.additional:
         ends = paint_line(status_counts(sorted(sweep.additional.items())), paint)
         yield f"{counted(sweep.additional.total(), 'more run')} with a targeted fault; outcomes: {ends}"
+    if summary.untried:
+        total = sweep.additional.total() + summary.untried
+        yield (
+            f"note: {summary.untried} of {counted(total, 'run')} with a targeted fault not tried; "
+            f"use --seeds {total} to try them all"
+        )
+    if sweep.statuses["running"] and not (sweep.statuses["succeeded"] or sweep.additional["succeeded"]):
+        yield "note: no run finished, except by failing or being cancelled; check that the flow is meant to be endless"
     yield f"injected faults: {_fault_counts(sweep)}"
     if sweep.helped:
         yield f"needed manual intervention: {join_names(sorted(sweep.helped))}"

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from pathlib import Path
-from traceback import extract_tb
+from traceback import extract_tb, walk_tb
 from typing import Any, Final
 
 import msgspec
@@ -34,6 +34,7 @@ from graft.sim.full.calls import TaskCall
 from graft.sim.full.changes import MAX_CALLS, ChangeRecorder
 from graft.sim.full.effects import EffectObserver
 from graft.sim.full.fakes import FakeObserver
+from graft.sim.full.guards import is_user_frame
 from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
@@ -90,7 +91,7 @@ class FinishedRun:
     """The final state of a run. Runs are comparable only if they have the same, non-empty `course`.
 
     `ending` is the part of the course that the order of steps should not change, and `events` counts the timers that
-    have fired and the messages that have arrived.
+    have fired and the messages that have arrived. `expiring` names the keys that `state` omits for their expiry time.
     """
 
     course: tuple[object, ...]
@@ -105,6 +106,7 @@ class FinishedRun:
     ending: tuple[object, ...]
     events: Counter[str]
     published: Any
+    expiring: frozenset[str]
 
 
 class RunEnvironment:
@@ -379,9 +381,10 @@ class RunEnvironment:
             with self.sandbox.confine(name, None, Sources(self.clock, stream(0, name))):  # the same input in every run
                 yield
         except Exception as error:
-            problem = UsageError(f"`{name}` failed: {type(error).__name__}: {error}")
+            failure = f"`{name}` failed{_user_line(error)}"
+            problem = UsageError(f"{failure}: {type(error).__name__}: {error}")
             if refusal := refusals.describe():
-                problem = UsageError(f"`{name}` failed: {refusal}", hint=SERVICES_HINT)
+                problem = UsageError(f"{failure}: {refusal}", hint=SERVICES_HINT)
             self.sandbox.violation = self.sandbox.violation or problem
             raise OperationBlocked(problem.message) from error
 
@@ -474,6 +477,8 @@ class RunEnvironment:
         is_disturbed = len(self.calls) > len(self.latest) or any(call.disturbance for call in self.calls)
         is_compared = self._is_reference or is_disturbed or bool(self.world.run_fault or self.world.review.timing)
         observer = None if self.sandbox.view is None else self.observer
+        with unconfined():
+            expiring = [] if self.services is None or observer is None else self.services.expiring_keys()
         self.finished = FinishedRun(
             self._course(),
             self._capture() if is_compared else {},
@@ -487,6 +492,7 @@ class RunEnvironment:
             self._ending(),
             self.world.review.events,
             self.world.report_of(self.world.latest).state,
+            frozenset(expiring),
         )
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
         for name in {call.name for call in self.calls if call.has_started_program}:
@@ -517,12 +523,18 @@ class RunEnvironment:
             )
         if not self._snapshot:
             self.router.note_gaps()
-        with unconfined():
-            expiring = [] if self.services is None else self.services.expiring_keys()
-        if name := next((name for name in expiring if not self._is_ignored(name)), ""):
+        if name := min((name for name in self.finished.expiring if not self._is_ignored(name)), default=""):
             text = f"keys with an expiry time, such as {name}, were not compared"
             hint = "list locks and caches in [sim] ignore, and check other such keys with an invariant"
             world.covered.gaps.add(Gap("real", "", text, hint))
+
+
+def _user_line(error: Exception) -> str:
+    """Return ` at FILE:LINE` for the innermost line of the user's code that an error has passed through, or ""."""
+    for frame, line in reversed(list(walk_tb(error.__traceback__))):
+        if is_user_frame(frame):
+            return f" at {os.path.basename(frame.f_code.co_filename)}:{line}"
+    return ""
 
 
 def _plain(value: Any) -> Any:

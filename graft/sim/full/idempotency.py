@@ -50,6 +50,9 @@ _RECORD_LAST: Final = "record that work is done only after doing it, or in the s
 _ACCEPT: Final = "make the task accept or clean up what a crashed attempt leaves, such as rows, directories and locks"
 _PROPAGATE: Final = "check the response and let the error propagate, so that the step fails or is retried"
 _KEY: Final = "send an Idempotency-Key header that is the same for every try, such as `ctx.idempotency_key`"
+_EXPIRE: Final = (
+    "set the expiry time in every attempt, as with EXPIRE … NX, or together with the write, as with SET … EX or MULTI"
+)
 _DEDUPLICATE: Final = {
     "row": "upsert by a key that is the same in every attempt, or delete and insert in one transaction",
     "line": "replace the file instead of adding to it",
@@ -83,6 +86,7 @@ class RecoveryCheck:
         self._run, self._world, self._rerun = run, run.world, rerun
         self._suspects: dict[str, TaskCall] = {}  # the first disturbed call of each step
         self._leftovers: list[str] = []  # such as locks
+        self._expiring = set[str]()  # the keys that have an expiry time in every reference
         for call in run.calls:
             if call.disturbance or run.latest[call.key] is not call:
                 self._suspects.setdefault(call.name, call)
@@ -201,6 +205,7 @@ class RecoveryCheck:
     def _compare(self, references: Sequence[FinishedRun]) -> Comparison:
         actual = self._run.finished
         own, *states = comparable_states(actual, references)
+        self._expiring = set(references[0].expiring).intersection(*(run.expiring for run in references))
         transient = _transient(references)
         self._leftovers = sorted(transient.intersection(actual.state[NEW_FILES].items if actual.state else ()))
         unfinished = {name for call in self._run.calls if call.is_killed for name in call.open_files}
@@ -248,8 +253,12 @@ class RecoveryCheck:
 
     def _finding(self, difference: Difference) -> Finding:
         problem, names = self._text(difference.describe()), sorted(self._suspects)
+        has_lost_expiry = difference.name in self._expiring
+        if has_lost_expiry:
+            problem = self._text(f"left {difference.name} with no expiry time, although it has one without faults")
         examples = {"missing": difference.missing, "unexpected": difference.extra}
-        is_shown = difference.growth and difference.actual.unit != "file" and not difference.is_damaged
+        is_shown = difference.growth and difference.actual.unit != "file"
+        is_shown = is_shown and not (difference.is_damaged or has_lost_expiry)
         values = tuple((name, self._text(excerpt(item))) for name, item in examples.items() if item and is_shown)
         values += tuple(("left behind", name) for name in self._leftovers[:1] if difference.growth < 0)
         ignore = "" if difference.name in (NEW_FILES, DELETED_FILES) else json.dumps(difference.name)
@@ -285,6 +294,8 @@ class RecoveryCheck:
 
     def _fix(self, call: TaskCall, difference: Difference) -> str:
         file = difference.actual.file or difference.expected.file
+        if difference.name in self._expiring:
+            return _EXPIRE
         if call.is_killed and file in call.open_files and (difference.growth <= 0 or difference.is_damaged):
             return _ATOMIC
         if difference.growth <= 0 and self._has_failed_request(call) and call.has_returned:
@@ -293,7 +304,10 @@ class RecoveryCheck:
             return _RECORD_LAST
         service = self._service_of(difference)
         if not difference.growth:
-            fix = "make a retry finish the work that was left half done, without applying any change twice"
+            fix = (
+                "check the values first, since the run without faults may be the wrong one. If it is right, "
+                "make a retry finish the work that was left half done, without applying any change twice"
+            )
             return f"{fix}: {_UPDATE_FIXES[service]}" if service else fix
         is_remote = file in self._run.router.app_files if file else difference.actual.unit != "file"
         fix = _KEY if is_remote else _DEDUPLICATE.get(difference.actual.unit, _ACCEPT)

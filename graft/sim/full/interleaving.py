@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from attrs import evolve
@@ -16,7 +17,7 @@ from attrs import evolve
 from graft.safe_text import one_line
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.task_faults import LATE_SIGNAL, SLOW_EFFECTS, SLOW_START
-from graft.sim.flow.world import FlowTrial
+from graft.sim.flow.world import FlowTrial, FlowWorld
 from graft.sim.full.comparison import Difference, compare, words
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
 from graft.sim.full.idempotency import SAMPLES, comparable_states
@@ -36,16 +37,7 @@ def interleaving_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], 
     fault = world.review.timing
     if fault is None or fault.operation == LATE_SIGNAL or set(world.injected) != {fault.name}:
         return
-    trial = evolve(world.trial, faults=(), only=frozenset())
-
-    def reference(sample: int) -> FinishedRun:
-        key = ("order", trial.seed, trial.variant and trial.variant.name, trial.mocked, sample)
-        cache = world.scenario.references
-        if key not in cache:
-            cache[key] = [rerun(trial, Script(sample, keeps_order=True))]
-        finished: FinishedRun = cache[key][0]
-        return finished
-
+    reference = partial(fault_free_run, world, rerun)
     problem = _new_failure(run, reference(0))
     if not problem and _difference(run.finished, [reference(0)]) is not None:
         difference = _difference(run.finished, [reference(sample) for sample in range(SAMPLES)])
@@ -61,6 +53,17 @@ def interleaving_tips(run: RunEnvironment, rerun: Callable[[FlowTrial, Script], 
     message = one_line(run.sandbox.view.hide_location(message))
     fix = _INSIDE_STEPS if fault.operation == SLOW_EFFECTS or world.steps.functions is None else _BETWEEN_STEPS
     yield Tip("interleaving", name, message, fix, world.checker.locations.get(fault.step, ""))
+
+
+def fault_free_run(world: FlowWorld, rerun: Callable[[FlowTrial, Script], FinishedRun], sample: int) -> FinishedRun:
+    """Return a cached sample of the world's trial without its faults. All samples have the same order of steps."""
+    trial = evolve(world.trial, faults=(), only=frozenset())
+    key = ("order", trial.seed, trial.variant and trial.variant.name, trial.mocked, sample)
+    cache = world.scenario.references
+    if key not in cache:
+        cache[key] = [rerun(trial, Script(sample, keeps_order=True))]
+    finished: FinishedRun = cache[key][0]
+    return finished
 
 
 def _new_failure(run: RunEnvironment, reference: FinishedRun) -> str:

@@ -39,6 +39,7 @@ from graft.sim.full.loop import HeapEvents, Stalled, TaskShuffler, VirtualClock,
 from graft.sim.full.process import ClusterSettings, SharedContext, TrioProcess
 from graft.sim.full.raft_monitor import initial_ledger
 from graft.sim.full.real_files import watch_real_files
+from graft.sim.full.repetitions import repeated_call_tips, restart_loop_tips
 from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.scratch import shared_view
 from graft.sim.full.threads import SimulatedThreads
@@ -128,7 +129,11 @@ class TrioTier:
             for finding in RecoveryCheck(self._environment, rerun).findings():
                 world.checker.add(finding)
             self._environment.review_changes()
-            for tip in interleaving_tips(self._environment, rerun):
+            for tip in (
+                *interleaving_tips(self._environment, rerun),
+                *repeated_call_tips(self._environment, rerun),
+                *restart_loop_tips(world),
+            ):
                 world.review.add(tip)
 
     @contextmanager

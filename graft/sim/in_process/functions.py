@@ -82,6 +82,7 @@ class FlowFunctions:
         is_controlled: Their clocks and random numbers are simulated, and their output is discarded.
         rounds: The number of activations that have made calls or restarted, in the main runs or in any other one.
         restarts: The number of restarts, by the id of another run, or by "" for the main runs.
+        restart_params: The stored params of each restart in the main runs.
         slow_step: The path of the step that is to lose its races, or None if no step may be slow.
         errors: The exception with which each function has failed.
         histories: Those of all functions, if they are checked.
@@ -94,6 +95,7 @@ class FlowFunctions:
         self.rounds = 0
         self.restarts = Counter[str]()
         self._rounds = Counter[str]()  # like `restarts`
+        self.restart_params: list[Any] = []
         self.slow_step: str | None = None
         self.errors: dict[StepKey, BaseException] = {}
         self.histories: list[History] = []
@@ -170,6 +172,8 @@ class FlowFunctions:
         self._rounds[counted] += bool(calls or report.activation.restarts)
         self.rounds = max(self.rounds, self._rounds[counted])
         self.restarts[counted] += report.activation.restarts
+        if report.activation.restarts and not counted:
+            self.restart_params.append(report.value)
         self._deadlines += (now + call.sleep_ms / 1000 for call in calls if call.sleep_ms)
         if self._is_checking and not report.activation.needs_page:
             coroutine.reports.append(report)

@@ -133,3 +133,22 @@ def test_abbreviated_trace_keeps_early_causes():
     trace = [*noise, *causes, *[TraceLine(0, "a", "starts `pay[1]` again")] * 50]
     shown = relevant_lines(trace, "invariant violated: count('pay') == 0")
     assert (shown[:5], shown[-1], len(shown)) == ([0, 5, 6, 7, 8], len(trace) - 1, MAX_LINES)
+
+
+def test_targeted_runs_that_were_not_tried_are_noted_without_failing_strict(graft):
+    Path("flow.toml").write_text("[nodes.a]\nrun = 'a'\n")
+    words = ("sim", "flow.toml", "--tier", "core", "--members", "1", "--faults", "cancel", "--strict", "--seeds")
+    few = graft(*words, "1")
+    note = re.search(r"note: \d+ of (\d+) runs with a targeted fault not tried; use --seeds \1 to", few.out)
+    assert (few.code, bool(note)) == (0, True), few.out
+    enough = graft(*words, note[1]).out
+    assert "not tried" not in enough
+    assert "no run finished" not in enough
+
+
+def test_the_summary_notes_that_no_run_finished(graft):
+    source = "import graft\n@graft.flow\nasync def main():\n    await graft.sleep('1m')\n    graft.restart()\n"
+    Path("endless_timer.py").write_text(source)
+    result = graft("sim", "endless_timer.py", "--seeds", "1", "--tier", "core", "--members", "1")
+    assert result.code == 0
+    assert "note: no run finished" in result.out

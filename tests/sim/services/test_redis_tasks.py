@@ -166,7 +166,7 @@ def test_keys_that_expire_are_a_gap_unless_they_are_ignored(shop):
 def test_a_key_that_misses_its_expiry_time_is_found(shop):
     found = crash_everywhere(shop("if R.incr('hits') == 1:\n    R.expire('hits', 60)"), 2)
     assert list(found) == ["after@1", "crash@2"]
-    assert found["crash@2"].endswith("left 1 string instead of 0 in REDIS_URL:hits")
+    assert found["crash@2"].endswith("left REDIS_URL:hits with no expiry time, although it has one without faults")
 
 
 @pytest.mark.release

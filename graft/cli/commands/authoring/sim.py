@@ -92,8 +92,8 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
 @click.option(
     "--tier",
     type=click.Choice(TIERS),
-    help="Simulate only the state machines (fast) or full members (slower).  [default: core, with one run in "
-    "fifty repeated in the full tier]",
+    help="Simulate only the state machines (fast) or full members (slower); `core` conflicts with --real.  "
+    "[default: core, with one run in fifty repeated in the full tier]",
 )
 @click.option("--members", metavar="N", type=click.IntRange(1, 1000), help="Cluster size (usually 3).")
 @click.option(

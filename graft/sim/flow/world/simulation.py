@@ -117,6 +117,7 @@ class FlowWorld:
         self.task_points: tuple[TaskPoint, ...] = ()
         self.read_state: Callable[[str], Any] = lambda name: {}  # see `STATE_VARIABLES`
         self.prompted: list[str] = []
+        self._request_waits = set[str]()  # those of `prompted` that wait for a request
         self._failed = set[str]()  # steps whose failure is already in the trace
         self._jobs: dict[str, None] = {}  # the paths of external steps
         self._backing_off = set[str]()
@@ -435,12 +436,16 @@ class FlowWorld:
             elif status == "backing_off":
                 self.log(f"`{path}` will be retried")
             elif status == "succeeded" and path in self.prompted:
-                outcome = "times out and uses its default" if self.symptoms.has_expired(path) else "is answered"
-                self.log(f"`{path}` {outcome}")
+                self.log(f"`{path}` {self._wait_outcome(path)}")
             elif status == "waiting" and reason.startswith(AWAITING):
                 continue
             elif status in _TRACED_STATUSES and ordinal != NONE and path not in self._failed:
-                self.log(f"`{path}` is {status.replace('_', ' ')}{f': {_shown_reason(reason)}' if reason else ''}")
+                self.log(f"`{path}` {_TRACED_STATUSES[status]}{f': {_shown_reason(reason)}' if reason else ''}")
+
+    def _wait_outcome(self, path: str) -> str:
+        if self.symptoms.has_expired(path):
+            return "times out and uses its default"
+        return "receives the request" if path in self._request_waits else "is answered"
 
     def other_run_started(self, run: SimulatedRun, record: Run) -> None:
         starter = f" by `{self.cluster.labels.run(record.starter)}`" if record.starter else ""
@@ -476,6 +481,8 @@ class FlowWorld:
     def _step_waiting(self, process: FlowMember, key: StepKey, path: str, reason: str) -> None:
         self.prompted.append(path)
         self.log(f"`{path}` waits for an answer: {_shown_reason(reason)}")
+        if reason.startswith(f"{SIGNAL}{REQUEST_PREFIX}"):
+            self._request_waits.add(path)
         state = process.orchestrator.engine.state
         mailbox = self.others.signals.mailbox(state, state.steps[key]) if key in state.steps else None
         simulation = self.scenario.simulation
@@ -998,7 +1005,14 @@ _RUN_VERBS: Final = {
     "cancelled": "is cancelled",
     "timed_out": "times out",
 }
-_TRACED_STATUSES: Final = frozenset({"uncertain", "skipped", "cancelled", "timed_out", "failed", "waiting"})
+_TRACED_STATUSES: Final = {
+    "uncertain": "is uncertain",
+    "skipped": "is skipped",
+    "cancelled": "is cancelled",
+    "timed_out": "times out",
+    "failed": "fails",
+    "waiting": "is waiting",
+}
 """The step statuses that appear in the trace."""
 
 
