@@ -6,8 +6,10 @@ from textwrap import dedent, indent
 import pytest
 from attrs import evolve
 
+from graft.sim.faults import Fault
 from graft.sim.flow.advice_rules import review_advice
 from graft.sim.flow.sweep import FlowSweep
+from graft.sim.flow.task_faults import step_error
 from graft.testing.simulation import TestedFlow
 from tests.sim.real_flows import small_working_directory  # noqa: F401 - a fixture
 from tests.support.matrices import release_except
@@ -271,6 +273,73 @@ def test_an_effect_is_compensated_on_one_path_only(body, expected):
     assert expected in result
     assert all(line.startswith("tip one_path") for line in result.splitlines())
     assert bool(result) == bool(expected)
+
+
+BOOKINGS = f"""
+names = []
+try:
+    for name in "ab":
+        {{}}
+        {{}}
+except BaseException:
+    {SHIELDED}
+        await run_sql("".join(f"delete from seats where name = '{{{{name}}}}';" for name in names))
+    raise
+"""
+BOOKING = ("await claim(name)", "names.append(name)")
+ROLLBACK = f"""
+try:
+    for outcome in await asyncio.gather(claim("a"), claim("b"), return_exceptions={{}}):
+        if outcome is not None:
+            raise outcome
+except BaseException:
+    {SHIELDED}
+        await run_sql("delete from seats")
+    raise
+"""
+BRANCH_SAGAS = f"""
+async def book(name):
+    try:
+        await claim(name)
+        await confirm()
+    except BaseException:
+        {SHIELDED}
+            await release(name)
+        raise
+await asyncio.gather(book("a"), book("b"), return_exceptions=True)
+"""
+
+
+@pytest.mark.parametrize("fault", release_except(["claim-2:late_error", "claim-2:cancel@end"], in_ci=[0]))
+def test_a_compensation_misses_the_step_that_did_not_return(fault):
+    result = review(simulator_of(BOOKINGS.format(*BOOKING)), fault)
+    assert result.startswith("tip one_path: `run_sql` compensates `claim` on one path only")
+    assert result.endswith(f"still has ('b', 'held') [{fault}]")
+
+
+def test_a_cleanup_overtakes_another_branch():
+    # The retries let the other branch finish first, unless a trial slows it down.
+    module = "from graft import Retry\nclaim = task(retry=Retry(3))(claim.function)"
+    result = review(simulator_of(ROLLBACK.format(False), module, faults=["step_error", "task_crash"]))
+    assert result.startswith("tip one_path: `run_sql` compensates `claim` on one path only")
+    assert result.endswith(":slow@cleanup]")
+    assert len(result.splitlines()) == 1
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("body", [BOOKINGS.format(*reversed(BOOKING)), ROLLBACK.format(True), BRANCH_SAGAS])
+def test_a_compensation_that_covers_every_started_step_gets_no_tip(body):
+    assert review(simulator_of(body)) == ""
+
+
+def test_an_idempotent_step_that_takes_effect_and_then_fails_for_good_is_safe_to_retry():
+    simulator = simulator_of("await claim()\nawait confirm()")
+    first = Fault("lost_reply", name="lost", step="claim", times=1)
+    faults = (first, step_error("claim"))
+    result = simulator.replay(evolve(simulator.baseline.trial, faults=faults, only=None))
+    assert result.status == "failed"
+    assert first.name in result.struck
+    assert not result.findings
 
 
 @pytest.mark.release

@@ -22,12 +22,13 @@ END: Final = f"{CRASH}@end"  # after the last line, before the result is recorde
 CRASHES: Final = (CRASH, TORN, AFTER)
 CANCEL_AT_END: Final = f"{CANCEL}@end"  # after a step's effect, before its result is recorded
 
-TIMING: Final = "timing"  # the kind of the next four, which only vary what a run without faults may do
+TIMING: Final = "timing"  # the kind of the next five, which only vary what a run without faults may do
 SLOW_START: Final = "slow@start"
 SLOW_END: Final = "slow@end"  # between a step's effect and its result
 SLOW_EFFECTS: Final = "slow@effects"  # all tasks pause before each effect
+SLOW_BRANCH: Final = "slow@cleanup"  # a step starts late, and the cleanup that overtakes it is slow to return
 LATE_SIGNAL: Final = "late_signal"  # one more signal arrives during a step that follows the last wait
-TIMINGS: Final = (SLOW_START, SLOW_END, SLOW_EFFECTS, LATE_SIGNAL)
+TIMINGS: Final = (SLOW_START, SLOW_END, SLOW_EFFECTS, SLOW_BRANCH, LATE_SIGNAL)
 
 REFUSED: Final = "refused"
 UNAVAILABLE: Final = "503"

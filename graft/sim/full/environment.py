@@ -450,7 +450,22 @@ class RunEnvironment:
             {call.name for call in self.calls if HOOK_MARK in call.assignment.run_id},
             repeats and [effect.path for effect in steps.effects.all if effect.path in modelled],
             world.is_abandoned and set(self.latest),
+            self._unfinished_work(),
         )
+
+    def _unfinished_work(self) -> set[str]:
+        """Return the paths of the steps that failed or were cancelled after a possible effect, and were not undone.
+
+        Even an idempotent task leaves a different state then, compared with a run in which it fails before its effect.
+        """
+        unsuccessful = {step for step, _ in self.world.checker.measures.unsuccessful()}
+        undone = {call.assignment.undoes_key for call in self.calls}
+        return {
+            call.path
+            for call in self.calls
+            if call.effects or call.has_returned
+            if unsuccessful & {call.path, call.name} and call.assignment.idempotency_key not in undone
+        }
 
     def _ending(self) -> tuple[object, ...]:
         """Return how the runs have ended, or nothing if they were stopped in the midst of their work."""

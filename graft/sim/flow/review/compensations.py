@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import takewhile
 from typing import Final
 
 from graft.sim.flow.review.records import (
@@ -62,6 +63,10 @@ class CompensationReview:
             if names[path] != names[by]:
                 yield Compensation(names[path], names[by], evidence)
 
+    def cleaned_up(self) -> list[str]:
+        """Return the paths of the steps whose changes an error handler or a `finally` block has reversed."""
+        return [path for path, by, evidence in self._pairs if evidence == "reversal" and self._steps[by].handler]
+
     def _observed_pairs(self) -> Iterator[tuple[str, str, Evidence]]:
         earlier: dict[str, Change] = {}
         for path, change in self._changes.items():
@@ -98,23 +103,42 @@ class CompensationReview:
             if last.handler is None and {first.path, last.path} <= unseen:
                 yield first.path, last.path, "wait"
 
-    def leftovers(self, run: SimulatedRun, committed: Container[str]) -> Iterator[Leftover]:
-        """Yield the effects that remain after the run has finished, except those whose keys are `committed`."""
+    def leftovers(self, run: SimulatedRun, committed: Container[str], delayed: str) -> Iterator[Leftover]:
+        """Yield the effects that remain after the run has finished, except those whose keys are `committed`.
+
+        `delayed` is the path of the step that the trial lets the cleanup overtake, or "".
+        """
         names = self._ledger.names
         compensated = {path for pair in self._pairs for path in pair[:2]}
         done = [path for path in self._steps if path in self._effects or path in self._changes]
         failed = frozenset(names[path] for path in self._steps if self._statuses.get(path) in BAD)
         done_names = frozenset(names[path] for path in done)
-        # The last instance of a step stands for all of them.
+        # The last instance of a step stands for all of them, unless another one was delayed.
         remaining = {
             names[path]: (path, example)
-            for path in done
+            for path in sorted(done, key=lambda path: path == delayed)
             if path not in compensated and (example := self._remainder(path, committed)) is not None
         }
         for name, (path, example) in remaining.items():
             later = frozenset(names[other] for other in done[done.index(path) + 1 :])
             ending, cause = self._ending(run, path)
-            yield Leftover(name, self._steps[path].location, ending, cause, example, done_names, later, failed)
+            yield Leftover(
+                name,
+                self._steps[path].location,
+                ending,
+                cause,
+                example,
+                done_names,
+                later,
+                failed,
+                has_succeeded=self._statuses.get(path) == "succeeded",
+                overtaken_by=self._cleanup_before(path) if path == delayed else frozenset(),
+            )
+
+    def _cleanup_before(self, path: str) -> frozenset[str]:
+        """Return the names of the steps in handlers that took effect before a step did."""
+        earlier = takewhile(lambda other: other != path, self._effects)
+        return frozenset(self._ledger.names[other] for other in earlier if self._steps[other].handler)
 
     def _remainder(self, path: str, committed: Container[str]) -> str | None:
         """Describe what remains of a step's effect. Return "" if that is not visible, and None if nothing does."""

@@ -144,6 +144,8 @@ class Leftover(NamedTuple):
         done: The steps of the run that have taken effect.
         later: Those that have done so after it.
         failed: Those that have failed.
+        has_succeeded: False if the step has failed or was cancelled after its effect.
+        overtaken_by: The cleanup steps that took effect before it, if the trial has delayed it for that purpose.
     """
 
     step: str
@@ -154,6 +156,8 @@ class Leftover(NamedTuple):
     done: frozenset[str]
     later: frozenset[str]
     failed: frozenset[str]
+    has_succeeded: bool
+    overtaken_by: frozenset[str]
 
 
 Remark = Tip | Compensation | Leftover

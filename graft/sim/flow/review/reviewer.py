@@ -21,9 +21,17 @@ from graft.sim.flow.review.records import AwaitedStep, Leftover, Remark, StateHi
 from graft.sim.flow.review.undos import check_undos, skipped_undos
 from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.steps import MockAttempt, MockWorker
-from graft.sim.flow.task_faults import LATE_SIGNAL, SLOW_EFFECTS, SLOW_END, SLOW_START, TIMING, timing_fault
+from graft.sim.flow.task_faults import (
+    LATE_SIGNAL,
+    SLOW_BRANCH,
+    SLOW_EFFECTS,
+    SLOW_END,
+    SLOW_START,
+    TIMING,
+    timing_fault,
+)
 from graft.sim.heap import MICRO
-from graft.statuses import FINAL, RESTARTED, SIGNAL
+from graft.statuses import BAD, FINAL, RESTARTED, SIGNAL
 
 SLOW_US: Final = 10 * MICRO  # enough for other steps to finish, and for the next message to arrive
 MAX_MESSAGES: Final = 2  # of each name, when the outcomes of an endless flow are compared
@@ -148,6 +156,14 @@ class Reviewer:
             self._after_stream = attempt.path
         if self.timing is not None and self.timing.step == attempt.path:
             self._inject(self.timing, attempt)
+        elif self._delayed_branch in self._live and any(status in BAD for status in self._statuses.values()):
+            self._log(f"`{attempt.path}` will take effect, and be slow to return")
+            attempt.end_delay_us = _within_timeout(SLOW_US + MICRO, attempt)
+
+    @property
+    def _delayed_branch(self) -> str:
+        """The path of the step that the trial lets the cleanup overtake, or ""."""
+        return self.timing.step if self.timing is not None and self.timing.operation == SLOW_BRANCH else ""
 
     def took_effect(self, attempt: MockAttempt) -> None:
         """Note the ways to slow a real step down, if anything else is in progress that could overtake it."""
@@ -169,7 +185,7 @@ class Reviewer:
                 self._cluster.submit(answer, lambda applied: None)
         elif fault.operation == SLOW_EFFECTS:
             self._log("the tasks that run together take turns at each effect", fault=fault.name)
-        elif fault.operation == SLOW_START:
+        elif fault.operation in (SLOW_START, SLOW_BRANCH):
             self._log(f"`{path}` will be slow to start", fault=fault.name)
             attempt.start_delay_us = _within_timeout(SLOW_US, attempt)
         else:
@@ -207,9 +223,13 @@ class Reviewer:
         review = CompensationReview(awaited, ledger, self.history, self._statuses)
         for compensation in review.compensations():
             self.add(compensation)
+        for path in review.cleaned_up():
+            # Only a step that has run alongside others can be overtaken.
+            if site := self.points.get(timing_fault(path, SLOW_START)):
+                self.points[timing_fault(path, SLOW_BRANCH)] = f"{site} {SLOW_BRANCH}"
         is_explained = any(rule in ("cancelled_cleanup", "left_behind") for rule, _ in self._checker.findings)
         if run.is_finished and not is_explained:
-            for leftover in review.leftovers(run, self._checker.committed):
+            for leftover in review.leftovers(run, self._checker.committed, self._delayed_branch):
                 self.add(leftover)
 
 

@@ -50,10 +50,10 @@ def _is_missing(compensation: Compensation, leftover: Leftover, usual: dict[str,
         return False
     if compensation.evidence == "wait":
         return is_always and leftover.ending == "cancellation"
-    if is_always:
+    if is_always or compensation.by in leftover.overtaken_by:
         return True
     # It compensates only for a failure, and so is not needed once all the work is done.
-    is_complete = leftover.step in usual and usual[leftover.step].done <= leftover.done
+    is_complete = leftover.has_succeeded and leftover.step in usual and usual[leftover.step].done <= leftover.done
     return leftover.ending != "success" and not is_complete
 
 
@@ -61,10 +61,21 @@ def _tip(compensation: Compensation, leftover: Leftover, *, is_always: bool) -> 
     step = compensation.step
     claim = _CLAIMS[compensation.evidence].format(step=step, by=compensation.by)
     message = f"{claim}: when {leftover.cause}, {leftover.example or 'the effect remains'}"
-    block = "`finally`" if is_always else "`except (Exception, asyncio.CancelledError)`, which raises again,"
-    fix = (
-        f"put `{step}` and the steps after it in a `try`, whose {block} calls `{compensation.by}` in {SHIELD}; "
-        f"`{compensation.by}` must then accept that `{step}` had no effect. If the effect is meant to stay, set "
-        f"{mock_table(step)} may_stay = true"
-    )
+    fix = _fix(compensation, leftover, is_always=is_always)
+    fix += f". If the effect is meant to stay, set {mock_table(step)} may_stay = true"
     return Tip(ONE_PATH, step, message, fix, leftover.location)
+
+
+def _fix(compensation: Compensation, leftover: Leftover, *, is_always: bool) -> str:
+    step = compensation.step
+    by = compensation.by
+    if by in leftover.overtaken_by:
+        return (
+            f"`{step}` took effect after `{by}`, so wait for every branch before the cleanup, as "
+            "`asyncio.gather(..., return_exceptions=True)` does"
+        )
+    tolerance = f"`{by}` must then accept that `{step}` had no effect"
+    if by in leftover.later and not leftover.has_succeeded:
+        return f"`{by}` ran but missed this effect, so record what to compensate before awaiting `{step}`; {tolerance}"
+    block = "`finally`" if is_always else "`except (Exception, asyncio.CancelledError)`, which raises again,"
+    return f"put `{step}` and the steps after it in a `try`, whose {block} calls `{by}` in {SHIELD}; {tolerance}"

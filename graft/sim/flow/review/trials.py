@@ -13,7 +13,7 @@ from attrs import evolve
 from graft.plan.sim_settings import CANCEL, NO_ANSWER, TASK_CRASH
 from graft.sim.faults import Fault
 from graft.sim.flow.steps import known_name
-from graft.sim.flow.task_faults import cancellation, no_answer, step_error
+from graft.sim.flow.task_faults import SLOW_BRANCH, cancellation, no_answer, step_error
 from graft.sim.flow.world import FlowResult, FlowTrial, Scenario, run_trial
 
 MAX_FAILURES: Final = 10  # steps that fail in turn
@@ -51,11 +51,18 @@ def review_trials(run: FlowResult, failures: Sequence[FlowResult], kinds: Contai
             if failure.locations.get(path) not in sites:
                 sites.add(failure.locations.get(path))
                 yield _with_fault(failure.trial, cancellation(path))
-    first: dict[str, Fault] = {}
-    for fault, site in run.course.timings if TASK_CRASH in kinds else ():
-        first.setdefault(site, fault)
-    for fault in list(first.values())[:MAX_TIMINGS]:
-        yield _with_fault(run.trial, fault)
+    if TASK_CRASH in kinds:
+        yield from _timing_trials(run, failures)
+
+
+def _timing_trials(run: FlowResult, failures: Sequence[FlowResult]) -> list[FlowTrial]:
+    """Return a trial for each site at which a run's timing can vary, or a failure's cleanup can overtake a step."""
+    trials: dict[str, FlowTrial] = {}
+    for result in (run, *failures):
+        for fault, site in result.course.timings:
+            if result is run or fault.operation == SLOW_BRANCH:
+                trials.setdefault(site, _with_fault(result.trial, fault))
+    return list(trials.values())[:MAX_TIMINGS]
 
 
 def _with_fault(trial: FlowTrial, fault: Fault) -> FlowTrial:
