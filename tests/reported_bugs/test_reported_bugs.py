@@ -18,19 +18,23 @@ NAMES = sorted(path.name.removesuffix("_corrected.py") for path in FLOWS.glob("*
 FINDINGS = {
     "abandoned_handler": "restarted without answering the request `price`",
     "invoice_conflict": "`record` cannot recover",
-    "late_compensation": "1 row instead of 0 in DATABASE_URL:bookings",
     "offset_backfill": "`fill_domains` is not safe to retry",
     "popped_job": "`drain` is not safe to retry",
     "quota_expiry": "`count_call` is not safe to retry",
     "webhook_marker": "`grant` is not safe to retry",
 }
+# A part of the tip for each bug that gets one instead of a finding.
+TIPS = {
+    "early_rollback": "`create` took effect after `remove_all`",
+    "late_compensation": "`cancel_bookings` ran but missed this effect",
+}
 
 
 def simulate(file, directory):
     shutil.copy(FLOWS / file, directory)
-    # The late compensation shows only under a rare combination of faults, so it needs the default sweep.
-    seeds = [] if file.startswith("late_compensation") else ["--seeds", "8"]
-    command = [*graft_command(), "sim", file, "--real", *seeds]
+    # A sweep adds one targeted run to each seed, and the tips come from those.
+    seeds = "20" if file.startswith(tuple(TIPS)) else "8"
+    command = [*graft_command(), "sim", file, "--real", "--seeds", seeds]
     return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
@@ -39,6 +43,7 @@ def test_a_corrected_flow_passes(name, tmp_path):
     result = simulate(f"{name}_corrected.py", tmp_path)
     assert result.returncode == 0, result.stdout
     assert "no violations" in result.stdout
+    assert "on one path only" not in result.stdout
 
 
 @pytest.mark.parametrize("name", FINDINGS)
@@ -48,7 +53,14 @@ def test_a_detected_bug_is_still_detected(name, tmp_path):
     assert FINDINGS[name] in result.stdout
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if name not in FINDINGS])
+@pytest.mark.parametrize("name", TIPS)
+def test_a_suspected_bug_gets_a_tip(name, tmp_path):
+    result = simulate(f"{name}_faulty.py", tmp_path)
+    assert result.returncode == 0, result.stdout
+    assert TIPS[name] in result.stdout
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in FINDINGS | TIPS])
 def test_a_missed_bug_is_simulated_without_a_finding(name, tmp_path):
     result = simulate(f"{name}_faulty.py", tmp_path)
     assert result.returncode == 0, f"If this finding is about the bug, add it to FINDINGS:\n{result.stdout}"

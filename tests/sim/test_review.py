@@ -317,12 +317,13 @@ def test_a_compensation_misses_the_step_that_did_not_return(fault):
     assert result.endswith(f"still has ('b', 'held') [{fault}]")
 
 
+@pytest.mark.release
 def test_a_cleanup_overtakes_another_branch():
     # The retries let the other branch finish first, unless a trial slows it down.
     module = "from graft import Retry\nclaim = task(retry=Retry(3))(claim.function)"
     result = review(simulator_of(ROLLBACK.format(False), module, faults=["step_error", "task_crash"]))
     assert result.startswith("tip one_path: `run_sql` compensates `claim` on one path only")
-    assert result.endswith(":slow@cleanup]")
+    assert result.endswith("[claim:slow@cleanup,claim-2:step_error]")
     assert len(result.splitlines()) == 1
 
 
