@@ -334,12 +334,13 @@ def test_a_compensation_that_covers_every_started_step_gets_no_tip(body):
 
 
 def test_an_idempotent_step_that_takes_effect_and_then_fails_for_good_is_safe_to_retry():
-    simulator = simulator_of("await claim()\nawait confirm()")
-    first = Fault("lost_reply", name="lost", step="claim", times=1)
-    faults = (first, step_error("claim"))
+    simulator = simulator_of("await confirm()\nawait claim()")
+    # The repeat of `confirm` is the reason to compare the run with others.
+    lost_replies = [Fault("lost_reply", name=step, step=step, times=1) for step in ("confirm", "claim")]
+    faults = (*lost_replies, step_error("claim"))
     result = simulator.replay(evolve(simulator.baseline.trial, faults=faults, only=None))
     assert result.status == "failed"
-    assert first.name in result.struck
+    assert len(result.struck) == len(faults)
     assert not result.findings
 
 
