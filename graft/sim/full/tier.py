@@ -242,7 +242,7 @@ def _input_remedy(invented: Mapping[str, str]) -> str:
     """Say how to give a function the input that it may lack. `invented` describes the invented values, by step."""
     if not invented:
         return "give it its input with [sim] params or setup"
-    name = next(reversed(invented))
+    name = next(reversed(list(invented)))
     return f"if it fails on an invented value such as {invented[name]}, supply that: {mock_table(name)} returns = …"
 
 
