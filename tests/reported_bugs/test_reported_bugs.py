@@ -23,18 +23,20 @@ FINDINGS = {
     "quota_expiry": "`count_call` is not safe to retry",
     "webhook_marker": "`grant` is not safe to retry",
 }
-# A part of the tip for each bug that gets one instead of a finding.
+# A part of the tip for each bug that gets one.
 TIPS = {
+    "dropped_cursor": "keeps restarting with the same params",
     "early_rollback": "`create` took effect after `remove_all`",
+    "fresh_key": "calling `charge` again after it failed",
+    "interleaved_handlers": "depends on how steps interleave",
     "late_compensation": "`cancel_bookings` ran but missed this effect",
+    "merged_settings": "depends on how tasks interleave",
 }
 
 
 def simulate(file, directory):
     shutil.copy(FLOWS / file, directory)
-    # A sweep adds one targeted run to each seed, and the tips come from those.
-    seeds = "20" if file.startswith(tuple(TIPS)) else "8"
-    command = [*graft_command(), "sim", file, "--real", "--seeds", seeds]
+    command = [*graft_command(), "sim", file, "--real"]
     return subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
@@ -43,7 +45,7 @@ def test_a_corrected_flow_passes(name, tmp_path):
     result = simulate(f"{name}_corrected.py", tmp_path)
     assert result.returncode == 0, result.stdout
     assert "no violations" in result.stdout
-    assert "on one path only" not in result.stdout
+    assert "tip:" not in result.stdout
 
 
 @pytest.mark.parametrize("name", FINDINGS)
@@ -56,11 +58,4 @@ def test_a_detected_bug_is_still_detected(name, tmp_path):
 @pytest.mark.parametrize("name", TIPS)
 def test_a_suspected_bug_gets_a_tip(name, tmp_path):
     result = simulate(f"{name}_faulty.py", tmp_path)
-    assert result.returncode == 0, result.stdout
     assert TIPS[name] in result.stdout
-
-
-@pytest.mark.parametrize("name", [name for name in NAMES if name not in FINDINGS | TIPS])
-def test_a_missed_bug_is_simulated_without_a_finding(name, tmp_path):
-    result = simulate(f"{name}_faulty.py", tmp_path)
-    assert result.returncode == 0, f"If this finding is about the bug, add it to FINDINGS:\n{result.stdout}"
