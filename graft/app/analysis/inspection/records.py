@@ -46,6 +46,7 @@ class RunDetail:
         alias: The alias that it was started with, or "".
         starter: The run whose flow started it, or "". That may have been removed.
         awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
+        is_async: True if its flow is an async function, and False if it is a DAG.
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
     """
@@ -83,6 +84,7 @@ class RunDetail:
     alias: str
     starter: str
     awaited_run: str
+    is_async: bool
     version: int | None = None
     current_version: int | None = None
 

@@ -18,6 +18,7 @@ from graft.app.analysis.outline import run_nodes
 from graft.app.analysis.run_tree import is_item
 from graft.ids import HOOK_MARK
 from graft.plan.actions import WaitAction
+from graft.plan.calls import is_async
 from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import FINAL, GAVE_UP, MANUAL
@@ -62,6 +63,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         alias=view.alias,
         starter=view.starter,
         awaited_run=view.awaited_run,
+        is_async=is_async(view.plan.root),
     )
 
 

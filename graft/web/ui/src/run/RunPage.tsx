@@ -1,4 +1,3 @@
-import type { ComponentType } from "react";
 import { Link, Navigate } from "react-router";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
 import { changesUrl } from "../flows/Versions";
@@ -8,27 +7,13 @@ import { flowUrl, runUrl } from "../lib/urls";
 import { RunActions } from "./actions/RunActions";
 import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
-import { DetailsView } from "./DetailsView";
-import { EventsView } from "./EventsView";
-import { ExplainView } from "./ExplainView";
-import { GraphView } from "./graph/GraphView";
-import { useRunLocation, VIEWS } from "./location";
-import { LogsView } from "./logs/LogsView";
+import { useRunLocation, ViewIdsContext } from "./location";
 import { describeCounts } from "./parts";
 import type { Run } from "./resources";
 import "./run.css";
 import { StepPanel } from "./step/StepPanel";
-import { TimelineView } from "./TimelineView";
 import { useLiveRun } from "./useLiveRun";
-
-const COMPONENTS: Record<(typeof VIEWS)[number]["id"], ComponentType<{ run: Run }>> = {
-  graph: GraphView,
-  timeline: TimelineView,
-  logs: LogsView,
-  events: EventsView,
-  why: ExplainView,
-  details: DetailsView,
-};
+import { type View, viewsOf } from "./views";
 
 function Version({ run: { name, version, current_version: current } }: { run: Run }) {
   if (current === null) return null;
@@ -98,53 +83,63 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
   );
 }
 
+function Workspace({ run, views }: { run: Run; views: View[] }) {
+  const { view, step, go } = useRunLocation();
+  const { label, component: Content } = views.find(({ id }) => id === view)!;
+  return (
+    <div className="run-workspace">
+      <div className="run-view card">
+        <Tabs label="Views of the run" tabs={views} value={view} onChange={(id) => go({ view: id })} />
+        <div className="run-pane" role="tabpanel" aria-label={label}>
+          <ErrorBoundary key={view}>
+            <Content run={run} />
+          </ErrorBoundary>
+        </div>
+      </div>
+      {step && <StepPanel run={run} />}
+    </div>
+  );
+}
+
 export function RunPage() {
-  const { runId, view, step, go } = useRunLocation();
+  const { runId } = useRunLocation();
   const query = useLiveRun(runId);
   const run = query.data;
   const assessment = useAssessment(runId, run);
-  const View = COMPONENTS[view];
+  const views = run ? viewsOf(run) : [];
   // An alias may come to name a later run, so the page and its actions continue with the id.
   if (run && runId.startsWith("@")) return <Navigate replace to={runUrl(run.run_id)} />;
   return (
     <div className="run-page">
       <AssessmentContext value={assessment}>
-        <Page
-          wide
-          title={runId}
-          badge={
-            run && (
-              <>
-                <CopyButton text={runId} label="Copy run ID" />
-                <span role="status" aria-label="Run status">
-                  <StatusBadge status={run.status} />
-                </span>
-              </>
-            )
-          }
-          subtitle={run && <Summary run={run} receivedAt={query.dataUpdatedAt} />}
-          actions={run && <RunActions run={run} />}
-        >
-          <Async query={query}>
-            {(loaded) => (
-              <>
-                <Attention run={loaded} />
-                <Anomalies />
-                <div className="run-workspace">
-                  <div className="run-view card">
-                    <Tabs label="Views of the run" tabs={VIEWS} value={view} onChange={(id) => go({ view: id })} />
-                    <div className="run-pane" role="tabpanel" aria-label={VIEWS.find(({ id }) => id === view)?.label}>
-                      <ErrorBoundary key={view}>
-                        <View run={loaded} />
-                      </ErrorBoundary>
-                    </div>
-                  </div>
-                  {step && <StepPanel run={loaded} />}
-                </div>
-              </>
-            )}
-          </Async>
-        </Page>
+        <ViewIdsContext value={views.map(({ id }) => id)}>
+          <Page
+            wide
+            title={runId}
+            badge={
+              run && (
+                <>
+                  <CopyButton text={runId} label="Copy run ID" />
+                  <span role="status" aria-label="Run status">
+                    <StatusBadge status={run.status} />
+                  </span>
+                </>
+              )
+            }
+            subtitle={run && <Summary run={run} receivedAt={query.dataUpdatedAt} />}
+            actions={run && <RunActions run={run} />}
+          >
+            <Async query={query}>
+              {(loaded) => (
+                <>
+                  <Attention run={loaded} />
+                  <Anomalies />
+                  <Workspace run={loaded} views={views} />
+                </>
+              )}
+            </Async>
+          </Page>
+        </ViewIdsContext>
       </AssessmentContext>
     </div>
   );

@@ -1,19 +1,14 @@
 /** The state of the run page is kept in its URL, so that links and the Back button restore it. */
 
+import { createContext, use } from "react";
 import { useNavigate, useParams, useSearchParams } from "react-router";
 import { runUrl, stepUrl } from "../lib/urls";
 
-export const VIEWS = [
-  { id: "graph", label: "Graph" },
-  { id: "timeline", label: "Timeline" },
-  { id: "logs", label: "Logs" },
-  { id: "events", label: "Events" },
-  { id: "why", label: "Explain" },
-  { id: "details", label: "Details" },
-] as const;
+/** The ids of the run's tabs (`viewsOf`). The first is the default, which a URL does not name. */
+export const ViewIdsContext = createContext<readonly string[]>([]);
 
 interface RunLocation {
-  view: (typeof VIEWS)[number]["id"];
+  view: string;
   /** The path of the step in the panel, or "". */
   step: string;
   /** The path of the step at which the graph is rooted, or "". */
@@ -22,14 +17,21 @@ interface RunLocation {
   at: number | undefined;
 }
 
-function toUrl(runId: string, { view, step, scope, at }: RunLocation): string {
+/** Return the view of a URL that names none. Only the graph has a scope or an earlier state. */
+const impliedView = (query: URLSearchParams, defaultView: string) =>
+  query.has("scope") || query.has("at") ? "graph" : defaultView;
+
+function toUrl(runId: string, { view, step, scope, at }: RunLocation, defaultView: string): string {
   const query = new URLSearchParams();
   let path = step ? stepUrl(runId, step) : runUrl(runId);
   if (view === "graph") {
     if (scope) query.set("scope", scope);
     if (at !== undefined) query.set("at", String(at));
-  } else if (step) query.set("view", view);
-  else path += `/${view}`;
+  }
+  if (view !== impliedView(query, defaultView)) {
+    if (step) query.set("view", view);
+    else path += `/${view}`;
+  }
   return query.size ? `${path}?${query}` : path;
 }
 
@@ -38,10 +40,12 @@ export function useRunLocation() {
   const [query] = useSearchParams();
   const navigate = useNavigate();
   const step = rest.startsWith("step/") ? rest.slice("step/".length) : "";
-  const view = VIEWS.find(({ id }) => id === (step ? query.get("view") : rest))?.id ?? "graph";
+  const viewIds = use(ViewIdsContext);
+  const defaultView = viewIds[0] ?? "graph";
+  const view = viewIds.find((id) => id === (step ? query.get("view") : rest)) ?? impliedView(query, defaultView);
   const at = view === "graph" && /^\d+$/.test(query.get("at") ?? "") ? Number(query.get("at")) : undefined;
   const current: RunLocation = { view, step, scope: query.get("scope") ?? "", at };
-  const href = (changes: Partial<RunLocation>) => toUrl(runId, { ...current, ...changes });
+  const href = (changes: Partial<RunLocation>) => toUrl(runId, { ...current, ...changes }, defaultView);
   const go = (changes: Partial<RunLocation>, replace = false) => void navigate(href(changes), { replace });
   return { runId, ...current, href, go };
 }

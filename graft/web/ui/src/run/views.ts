@@ -1,0 +1,31 @@
+/** The tabs of the run page. */
+
+import type { ComponentType } from "react";
+import { DetailsView } from "./DetailsView";
+import { EventsView } from "./EventsView";
+import { ExplainView } from "./ExplainView";
+import { GraphView } from "./graph/GraphView";
+import { LogsView } from "./logs/LogsView";
+import type { Run } from "./resources";
+import { TimelineView } from "./TimelineView";
+
+export interface View {
+  /** The last part of the tab's URL. */
+  id: string;
+  label: string;
+  component: ComponentType<{ run: Run }>;
+  /** Return whether a run has this tab. Without a predicate, every run has it. */
+  when?: (run: Run) => boolean;
+}
+
+const VIEWS: View[] = [
+  { id: "graph", label: "Graph", component: GraphView },
+  { id: "timeline", label: "Timeline", component: TimelineView },
+  { id: "logs", label: "Logs", component: LogsView },
+  { id: "events", label: "Events", component: EventsView },
+  { id: "why", label: "Explain", component: ExplainView },
+  { id: "details", label: "Details", component: DetailsView },
+];
+
+/** Return the tabs of a run. Its page opens on the first. */
+export const viewsOf = (run: Run) => VIEWS.filter(({ when }) => when?.(run) ?? true);
