@@ -125,6 +125,7 @@ JOB_NEVER_STARTED: Final = "the job never started"  # prefix of an error's title
 POD_DELETED: Final = "the Pod was deleted while its Job remains"  # in the title of an `executor.failed`
 OUTAGE_PREFIX: Final = "cannot reach the executor "  # follows the state of a job and a colon
 WARNING_PREFIX: Final = "warning: "  # in the reason of a step that has succeeded; followed by its first warning
+PARKED: Final = "parked"  # the label of a run that its code cannot continue; not a stored status
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
 RELEASE_GAVE_UP: Final = f"{GAVE_UP} on this release: "  # followed by the cause; another release may continue the step
 NO_CLEANUP: Final = "the flow's own cleanup did not run, because its release could not continue it"  # suffix

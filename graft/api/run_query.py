@@ -95,6 +95,7 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "reason": ("string", "the reason for the status", lambda run: run.summary.reason),
     "paused": ("string", "why it is paused, or ''", lambda run: run.summary.paused),
     "waiting": ("string", "the input it is waiting for, or ''", lambda run: run.summary.waiting or ""),
+    "parked": ("bool", "whether its code cannot continue it", lambda run: run.summary.is_parked),
     "schedule": ("string", "the schedule that started it, or ''", lambda run: run.summary.schedule),
     "generation": ("int", "1, 2, …", lambda run: run.summary.generation),
     "started_at": ("string", "ISO 8601 in UTC", lambda run: iso(run.summary.started_at)),

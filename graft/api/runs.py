@@ -11,7 +11,7 @@ from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
 from graft.plan.calls import contested_signal_warning
-from graft.statuses import AWAITING, FINAL, INTERRUPTED, NO_APP_WORKER, UNPLACEABLE
+from graft.statuses import AWAITING, FINAL, INTERRUPTED, NO_APP_WORKER, PARKED, UNPLACEABLE
 
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused, interrupted or finished. An ongoing one ends with 0."""
@@ -125,6 +125,7 @@ class StepView:
         placement: Why its latest attempt got its member, or "" if no region, price or placement rule was involved.
         call: For a step that an async flow called, the call.
         other_run: The id of the run that the step has started, messaged or waited for, if any.
+        parks_run: True if it is parked because the code cannot continue it (see `RunSummary.is_parked`).
     """
 
     path: str
@@ -149,6 +150,7 @@ class StepView:
     placement: str = ""
     call: CallView | None = None
     other_run: str = ""
+    parks_run: bool = False
 
     @property
     def is_suspended(self) -> bool:
@@ -189,6 +191,8 @@ class RunSummary:
         starter: The id of the run whose flow started it, if any.
         awaited_run: If it has nothing to do but wait, and waits for other runs, the id of the first of those. Unlike
             `waiting`, this does not mean that it needs a user.
+        is_parked: True if its code cannot replay or continue it. A step that is only out of retries does not park its
+            run. Members before cluster version 13 do not report this.
     """
 
     run_id: str
@@ -213,12 +217,18 @@ class RunSummary:
     alias: str = ""
     starter: str = ""
     awaited_run: str = ""
+    is_parked: bool = False
 
     @property
     def condition(self) -> str:
         if self.awaited_run and self.status == "running" and not self.paused:
             return "waiting"
         return condition(self.status, self.paused, self.waiting)
+
+    @property
+    def label(self) -> str:
+        """The status to show to a user: `parked`, or else `condition`, which is the status in JSON."""
+        return PARKED if self.is_parked else self.condition
 
     @property
     def is_interrupted(self) -> bool:
@@ -308,6 +318,10 @@ class RunView(RunSummary):
         """Return the display status of a step. In an interrupted run, no step is running."""
         return INTERRUPTED if self.is_interrupted and step.status in ("running", "cancelling") else step.status
 
+    def label_of(self, step: StepView) -> str:
+        """Return the status of a step to show to a user: `parked` if it parks the run, or else its condition."""
+        return PARKED if step.parks_run else self.condition_of(step)
+
 
 MAX_AWAITED_RUNS: Final = 1000
 """The number of ids in one call of `Client.wait_many`."""
@@ -375,6 +389,8 @@ class InboxItem:
         address: For a signal, the webhook URL to POST to, if webhooks are enabled.
         lost_signal: The name of the awaited signal, if a restore or a forced failover may have lost it.
         returns: For an uncertain step, the type of the result to supply (`any` if unknown), or "" if none is expected.
+        parks_run: True if the code cannot continue the step, which parks its run. That holds for every `unreplayable`
+            step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
     """
 
     run_id: str
@@ -389,6 +405,7 @@ class InboxItem:
     address: str = ""
     lost_signal: str = ""
     returns: str = ""
+    parks_run: bool = False
 
 
 @frozen

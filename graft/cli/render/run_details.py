@@ -108,7 +108,7 @@ if TYPE_CHECKING:
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
     *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
-    *("tolerated", "error_line", "contested_signal", "starter", "awaited_run"),
+    *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked"),
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show

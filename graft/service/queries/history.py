@@ -64,6 +64,7 @@ from graft.service.queries.run_views import (
     blocking_reason,
     event_views,
     first_awaited_run,
+    is_run_parked,
     index_before,
     map_view,
     no_queue_reason,
@@ -186,7 +187,8 @@ class RunReader:
             return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
         waiting = blocking_reason(self._view, run, self._steps_of(run), self._paths, wall, self._key_holders)
-        return summary(run, waiting, first_awaited_run(self._steps_of(run), wall))
+        is_parked = is_run_parked(self._values, self._paths, self._steps_of(run))
+        return summary(run, waiting, first_awaited_run(self._steps_of(run), wall), is_parked=is_parked)
 
     def _key_holders(self, run: Run) -> list[int]:
         """Return the runs that hold the concurrency key of a queued run, which only a live engine knows."""

@@ -86,12 +86,13 @@ def _parked_items(
     def item(step: Step, since: int) -> InboxItem:
         path = paths.path(run.no, step.scope, step.ordinal)
         node = paths.node(values.scope(run.no, step.scope), step.ordinal)
-        if step.release and awaits_code(step, node):
+        parks_run = awaits_code(step, node)
+        if step.release and parks_run:
             # The step's reason has only the start of the cause.
             cause = step.reason.removeprefix(f"{GAVE_UP}: ") if step.error is None else step.error.title
             text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
-            return InboxItem(run.id, run.name, path, "unreplayable", text, since)
-        return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since)
+            return InboxItem(run.id, run.name, path, "unreplayable", text, since, parks_run=True)
+        return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since, parks_run=parks_run)
 
     for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
         for event in batch.events:

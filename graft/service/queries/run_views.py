@@ -33,6 +33,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened
 from graft.engine.journal import Journal
 from graft.engine.operations.answers import addressee
+from graft.engine.operations.releases import awaits_code
 from graft.engine.operations.rewind import ending_position, is_cleanup
 from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Run, Scope, Step
 from graft.engine.state import State
@@ -158,7 +159,7 @@ def index_before(cursor: int) -> int:
     return max(0, (cursor >> SEQUENCE_BITS) - 1)
 
 
-def summary(run: Run, waiting: str | None = None, awaited_run: str = "") -> RunSummary:
+def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_parked: bool = False) -> RunSummary:
     app, release = split_app_base(run.base) or ("", "")
     return RunSummary(
         run_id=run.id,
@@ -182,7 +183,14 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "") -> RunS
         alias=run.alias,
         starter=run.starter,
         awaited_run=awaited_run,
+        is_parked=is_parked,
     )
+
+
+def is_run_parked(values: Values, paths: Paths, steps: Iterable[Step]) -> bool:
+    """Return whether a run's code cannot continue it. `steps` must include all its live steps."""
+    parked = filter(State.is_parked, steps)
+    return any(awaits_code(step, paths.node(values.scope(step.run, step.scope), step.ordinal)) for step in parked)
 
 
 def first_awaited_run(steps: Iterable[Step], wall: int = 0) -> str:
@@ -240,8 +248,9 @@ def run_view(
     else:
         reader.read_around(*around)
     waiting = blocking_reason(view, run, reader.live, paths, wall)
-    awaited_run = "" if run.status in FINAL else first_awaited_run(view.live_steps(run.no), wall)
-    return reader.run_view(summary(run, waiting, awaited_run))
+    live = [] if run.status in FINAL else list(view.live_steps(run.no))
+    is_parked = is_run_parked(values, paths, live)
+    return reader.run_view(summary(run, waiting, first_awaited_run(live, wall), is_parked=is_parked))
 
 
 class TreeBuilder:
@@ -471,6 +480,7 @@ class TreeBuilder:
             placement=describe_placement(step),
             call=call,
             other_run="" if step.peer is None else unqualified(step.peer.id),
+            parks_run=awaits_code(step, node),
         )
 
     def _due_at(self, step: Step) -> int | None:

@@ -46,6 +46,7 @@ class RunDetail:
         alias: The alias that it was started with, or "".
         starter: The run whose flow started it, or "". That may have been removed.
         awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
+        is_parked: True if its code cannot replay or continue it. `status` is then usually `waiting`.
         is_async: True if its flow is an async function, and False if it is a DAG.
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
@@ -84,6 +85,7 @@ class RunDetail:
     alias: str
     starter: str
     awaited_run: str
+    is_parked: bool
     is_async: bool
     version: int | None = None
     current_version: int | None = None
@@ -108,6 +110,7 @@ class StepNode:
         due_at: When its timer fires.
         line: For a call of an async flow or a nursery, the source location as `file:number`.
         other_run: The run that the step has started, messaged or waited for, or "".
+        parks_run: True if it is parked because the code cannot continue it, which parks the run.
     """
 
     path: str
@@ -130,6 +133,7 @@ class StepNode:
     is_undone: bool
     line: str
     other_run: str
+    parks_run: bool
 
 
 @frozen

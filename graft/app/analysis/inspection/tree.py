@@ -97,6 +97,7 @@ class OutlineTree(RunTree):
             is_undone=undo is not None and self._is_complete(undo),
             line="" if step.call is None else step.call.line,
             other_run=step.other_run,
+            parks_run=step.parks_run,
         )
 
     def _is_complete(self, undo: StepView) -> bool:

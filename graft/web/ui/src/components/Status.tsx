@@ -10,6 +10,7 @@ import {
   Clock,
   LoaderCircle,
   type LucideIcon,
+  OctagonAlert,
   RotateCw,
   SkipForward,
   TimerOff,
@@ -26,6 +27,7 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
   failed: ["danger", CircleX],
   timed_out: ["danger", TimerOff],
   quarantined: ["danger", TriangleAlert],
+  parked: ["danger", OctagonAlert],
   running: ["active", LoaderCircle],
   cancelling: ["warning", LoaderCircle],
   finalising: ["active", LoaderCircle],
@@ -43,6 +45,10 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
 };
 
 const lookOf = (status: string): [Tone, LucideIcon] => LOOKS[status] ?? ["neutral", CircleDashed];
+
+/** Return the status to show for a run or a step. The API reports "parked" in a field of its own. */
+export const shownStatus = (subject: { status: string; is_parked?: boolean; parks_run?: boolean }) =>
+  subject.is_parked || subject.parks_run ? "parked" : subject.status;
 
 /** Return the `data-tone` of a run or step status. */
 export const toneOf = (status: string) => lookOf(status)[0];
