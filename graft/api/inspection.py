@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from attrs import field, frozen
 
 from graft.api.logs import LogLine
-from graft.api.runs import ArtifactView, EventView, RunView, StepView
+from graft.api.runs import ArtifactView, EventView, RunSummary, RunView, StepView
 from graft.plan import ErrorRecord
 
 SLOW_STEP: Final = "slow_step"
@@ -228,8 +228,91 @@ class RetryQuery(Inspection[RetryEffect]):
     path: str = ""
 
 
+@frozen
+class RequestView:
+    """A request that a run has accepted. The reply is read separately, because that requires a higher role.
+
+    Attributes:
+        status: As in `ReplyView`.
+        is_omitted: True if `data` is None because it is too large for a list.
+        note: The text that names its sender. It is empty if a restart has deleted the step that received it.
+        received_at: When that step received it. It is None while the request is buffered, and after such a restart.
+    """
+
+    id: str
+    name: str
+    status: str
+    data: Any
+    is_omitted: bool
+    note: str
+    received_at: int | None
+
+
+@frozen
+class RequestSlice:
+    """Some requests of a run.
+
+    Attributes:
+        next: The `below` of the next slice. It is empty at the end.
+        has_expired: True if requests from before a restart may have expired, and so are missing.
+    """
+
+    requests: tuple[RequestView, ...]
+    next: tuple[int, ...]
+    has_expired: bool
+
+
+@frozen
+class RequestQuery(Inspection[RequestSlice]):
+    """A query for the latest requests before the position `below`, or for the one with this `id`."""
+
+    name = "requests"
+    result = RequestSlice
+
+    run_id: str
+    id: str = ""
+    below: tuple[int, ...] = ()
+    limit: int = MAX_PAGE
+
+
+@frozen
+class StartedSlice:
+    """Some runs that a run has started.
+
+    Attributes:
+        next: The `below` of the next slice, if there is one.
+        has_restarted: True if the starter has restarted, so that finished runs from before then are missing.
+    """
+
+    runs: tuple[RunSummary, ...]
+    next: int | None
+    has_restarted: bool
+
+
+@frozen
+class StartedQuery(Inspection[StartedSlice]):
+    """A query for the latest runs that a run has started. `below` continues an earlier one, unless it is 0."""
+
+    name = "started"
+    result = StartedSlice
+
+    run_id: str
+    below: int = 0
+    limit: int = MAX_PAGE
+
+
 INSPECTIONS: Final[Mapping[str, type]] = {
-    query.name: query for query in (OutlineQuery, ItemQuery, EventQuery, SampleQuery, AssessmentQuery, RetryQuery)
+    query.name: query
+    for query in (
+        OutlineQuery,
+        ItemQuery,
+        EventQuery,
+        SampleQuery,
+        AssessmentQuery,
+        RetryQuery,
+        RequestQuery,
+        StartedQuery,
+    )
 }
 
 
@@ -397,6 +480,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *INSPECTIONS.values(),
     *(RunOutline, ItemCounts, ItemSlice, EventSlice),
     *(RunAssessment, Anomaly, RetryEffect),
+    *(RequestView, RequestSlice, StartedSlice),
     *(LogQuery, LogPosition, LogSlice, LocatedLine),
     *(RunCheck, NeededFunction, ReplayOutline, TrialInput),
 )

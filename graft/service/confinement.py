@@ -37,6 +37,7 @@ QUALIFIED_FIELDS: Final = {
     "RunSummary": _RUN,
     "RunView": (*_RUN, "plan", "hooks", "added", "templates"),
     "ScheduleView": ("name", "flow", "past"),
+    "StartedSlice": ("runs",),
     "Template": ("plan",),
     "TriggerView": ("firings", "deliveries"),
 }

@@ -7,18 +7,21 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 from attrs import evolve
 
-from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, StreamPage
+from graft.api.interaction import MAX_WAIT_SECONDS, REACTION_SECONDS, PublishedView, ReplyView, StreamPage
 from graft.api.run_query import RunPage, RunQuery
 from graft.api.runs import AWAITS_WORKER
 from graft.api.spilled_values import load_run, load_step, load_value
+from graft.engine.operations.interaction import request_number
 from graft.engine.records import STATE_TOPIC, STREAM_TOPIC
 from graft.errors import RunConflict
 from graft.namespaces import DEFAULT_NAMESPACE, belongs_to, stored_name
+from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.peers import ALIAS_PREFIX
 from graft.service.confinement import localize
 from graft.statuses import FINAL, INTERRUPTED
@@ -188,6 +191,14 @@ class StateReader(ABC):
         with suppress(RunConflict):  # no process is running it
             while not is_ready() and self._now() < deadline:
                 await self._wait_until(run_id, STATE_TOPIC, is_ready, REACTION_POLL_SECONDS)
+
+    async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
+        run_id = self._local(self._stored_run(run_id, REQUEST_PREFIX + id))
+        read = partial(self._history.interaction.reply, self._stored_run(run_id), id)
+        await self._wait_for(
+            run_id, request_number(REQUEST_PREFIX + id), lambda: read().status != "pending", wait_seconds
+        )
+        return read()
 
     async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
         run_id = self._local(self._stored_run(run_id))

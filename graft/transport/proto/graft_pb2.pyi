@@ -32,6 +32,8 @@ from graft.transport.proto.records_pb2 import EventQuery as EventQuery
 from graft.transport.proto.records_pb2 import SampleQuery as SampleQuery
 from graft.transport.proto.records_pb2 import AssessmentQuery as AssessmentQuery
 from graft.transport.proto.records_pb2 import RetryQuery as RetryQuery
+from graft.transport.proto.records_pb2 import RequestQuery as RequestQuery
+from graft.transport.proto.records_pb2 import StartedQuery as StartedQuery
 from graft.transport.proto.records_pb2 import RunOutline as RunOutline
 from graft.transport.proto.records_pb2 import ItemCounts as ItemCounts
 from graft.transport.proto.records_pb2 import ItemSlice as ItemSlice
@@ -39,6 +41,9 @@ from graft.transport.proto.records_pb2 import EventSlice as EventSlice
 from graft.transport.proto.records_pb2 import RunAssessment as RunAssessment
 from graft.transport.proto.records_pb2 import Anomaly as Anomaly
 from graft.transport.proto.records_pb2 import RetryEffect as RetryEffect
+from graft.transport.proto.records_pb2 import RequestView as RequestView
+from graft.transport.proto.records_pb2 import RequestSlice as RequestSlice
+from graft.transport.proto.records_pb2 import StartedSlice as StartedSlice
 from graft.transport.proto.records_pb2 import LogQuery as LogQuery
 from graft.transport.proto.records_pb2 import LogPosition as LogPosition
 from graft.transport.proto.records_pb2 import LogSlice as LogSlice
@@ -509,7 +514,7 @@ class LogSliceRequest(_message.Message):
     def __init__(self, query: _Optional[_Union[_records_pb2.LogQuery, _Mapping]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("read", "outline", "items", "events", "sample", "assessment", "retry")
+    __slots__ = ("read", "outline", "items", "events", "sample", "assessment", "retry", "requests", "started")
     READ_FIELD_NUMBER: _ClassVar[int]
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
@@ -517,6 +522,8 @@ class InspectRequest(_message.Message):
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_FIELD_NUMBER: _ClassVar[int]
     read: Read
     outline: _records_pb2.OutlineQuery
     items: _records_pb2.ItemQuery
@@ -524,23 +531,29 @@ class InspectRequest(_message.Message):
     sample: _records_pb2.SampleQuery
     assessment: _records_pb2.AssessmentQuery
     retry: _records_pb2.RetryQuery
-    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ...) -> None: ...
+    requests: _records_pb2.RequestQuery
+    started: _records_pb2.StartedQuery
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestQuery, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedQuery, _Mapping]] = ...) -> None: ...
 
 class InspectReply(_message.Message):
-    __slots__ = ("outline", "items", "events", "sample", "assessment", "retry")
+    __slots__ = ("outline", "items", "events", "sample", "assessment", "retry", "requests", "started")
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_FIELD_NUMBER: _ClassVar[int]
     outline: _records_pb2.RunOutline
     items: _records_pb2.ItemSlice
     events: _records_pb2.EventSlice
     sample: _records_pb2.EventSlice
     assessment: _records_pb2.RunAssessment
     retry: _records_pb2.RetryEffect
-    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ...) -> None: ...
+    requests: _records_pb2.RequestSlice
+    started: _records_pb2.StartedSlice
+    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestSlice, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedSlice, _Mapping]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")

@@ -603,6 +603,28 @@ class RetryQuery(_message.Message):
     path: str
     def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
 
+class RequestQuery(_message.Message):
+    __slots__ = ("run_id", "id", "below", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    BELOW_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    id: str
+    below: _containers.RepeatedScalarFieldContainer[int]
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., id: _Optional[str] = ..., below: _Optional[_Iterable[int]] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class StartedQuery(_message.Message):
+    __slots__ = ("run_id", "below", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    BELOW_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    below: int
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., below: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+
 class RunOutline(_message.Message):
     __slots__ = ("view", "seq", "counts", "collapsed", "is_truncated", "artifacts")
     VIEW_FIELD_NUMBER: _ClassVar[int]
@@ -697,6 +719,44 @@ class RetryEffect(_message.Message):
     refusal: str
     remedy: str
     def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ...) -> None: ...
+
+class RequestView(_message.Message):
+    __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    IS_OMITTED_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_AT_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    name: str
+    status: str
+    data: bytes
+    is_omitted: bool
+    note: str
+    received_at: int
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., data: _Optional[bytes] = ..., is_omitted: bool = ..., note: _Optional[str] = ..., received_at: _Optional[int] = ...) -> None: ...
+
+class RequestSlice(_message.Message):
+    __slots__ = ("requests", "next", "has_expired")
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    HAS_EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    requests: _containers.RepeatedCompositeFieldContainer[RequestView]
+    next: _containers.RepeatedScalarFieldContainer[int]
+    has_expired: bool
+    def __init__(self, requests: _Optional[_Iterable[_Union[RequestView, _Mapping]]] = ..., next: _Optional[_Iterable[int]] = ..., has_expired: bool = ...) -> None: ...
+
+class StartedSlice(_message.Message):
+    __slots__ = ("runs", "next", "has_restarted")
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    HAS_RESTARTED_FIELD_NUMBER: _ClassVar[int]
+    runs: _containers.RepeatedCompositeFieldContainer[RunSummary]
+    next: int
+    has_restarted: bool
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., next: _Optional[int] = ..., has_restarted: bool = ...) -> None: ...
 
 class LogQuery(_message.Message):
     __slots__ = ("run_id", "path", "offsets", "time", "reverse", "search", "resume", "limit", "max_files", "anchor", "archived_except", "nested", "level")

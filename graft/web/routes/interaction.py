@@ -18,6 +18,7 @@ from graft.api.interaction import (
     MAX_WAIT_SECONDS,
     WAIT_SECONDS,
     PublishedView,
+    ReplyView,
     StreamItem,
     check_after,
     wait_for_reply,
@@ -88,6 +89,13 @@ async def send_request(service: Service, run_id: str, body: RunRequest, request_
         return problem_response(error)  # raising it would free the idempotency key of a request that was handled
 
 
+async def get_reply(
+    reader: RunReader, run_id: str, id: Annotated[str, Meta(min_length=1, max_length=MAX_REQUEST_ID)]
+) -> ReplyView:
+    """Return the outcome of a request so far, without sending it again."""
+    return await reader.reply(run_id, id)
+
+
 async def stream_chunks(call: Call, run_id: str, after: Offset = 0) -> Response:  # noqa: ASYNC124
     """Stream what a run's steps emit, as `chunk` and `reset` events. `end` follows when the run has finished."""
     if last_id := call.request.headers.get("last-event-id"):
@@ -113,6 +121,7 @@ async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes
 ROUTES = (
     Route("GET", "/runs/{run_id}/state", get_state, "Workflows/Published"),
     Route("POST", "/runs/{run_id}/request", send_request, "Workflows/Act", schema=RunReply, resolves_alias=True),
+    Route("GET", "/runs/{run_id}/reply", get_reply, "Workflows/Reply", resolves_alias=True),
     Route(
         "GET",
         "/runs/{run_id}/chunks",

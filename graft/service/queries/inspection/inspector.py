@@ -17,9 +17,11 @@ from graft.api.inspection import (
     ItemQuery,
     ItemSlice,
     OutlineQuery,
+    RequestQuery,
     RetryQuery,
     RunOutline,
     SampleQuery,
+    StartedQuery,
 )
 from graft.api.runs import WIDE_MAP, RunSummary
 from graft.engine.driver.state.bounded_cache import LruCache
@@ -30,6 +32,7 @@ from graft.errors import UsageError
 from graft.plan.undo_blocks import undo_paths
 from graft.service.queries.artifacts import step_artifacts
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
+from graft.service.queries.inspection.exchanges import find_requests, find_started
 from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
 from graft.service.queries.inspection.retries import retry_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
@@ -64,6 +67,10 @@ class Inspector:
             return await sample_events(state, query.limit, pacer)
         if isinstance(query, RetryQuery):
             return retry_effect(state, query.path)
+        if isinstance(query, RequestQuery):
+            return await find_requests(state, query, pacer)
+        if isinstance(query, StartedQuery):
+            return await find_started(state, query, self._summarize, pacer)
         assert isinstance(query, OutlineQuery | ItemQuery), query
         if query.at is not None:
             state = PastState(self._view, self._values, run)
