@@ -20,7 +20,8 @@ from graft.transport.http.requests import text_response
 STATIC: Final = Path(__file__).with_name("static")
 INDEX: Final = "/index.html"
 HASHED: Final = "/assets/"  # these names change with the contents
-PAGES: Final = frozenset({"", "flows", "runs", "run", "inbox", "cluster", "reference", "sign-in"})  # by first segment
+PAGES: Final = frozenset({"", "flows", "runs", "run", "inbox", "apps", "cluster", "reference", "sign-in"})
+"""The first path segments of the UI's pages."""
 MEDIA_TYPES: Final = {  # not from `mimetypes`, whose answers depend on the system
     ".css": "text/css",
     ".js": "text/javascript",

@@ -2,6 +2,8 @@ import { SearchX } from "lucide-react";
 import { lazy, useEffect } from "react";
 import { BrowserRouter, Link, Route, Routes } from "react-router";
 import { linkExpired } from "./api/client";
+import { AppPage } from "./apps/AppPage";
+import { AppsPage } from "./apps/AppsPage";
 import { ClusterPage } from "./cluster/ClusterPage";
 import { Card, Empty, Page } from "./components";
 import { FlowPage } from "./flows/FlowPage";
@@ -50,6 +52,8 @@ export function Router() {
           <Route path="flows" element={<FlowsPage />} />
           <Route path="flows/:name/:tab?" element={<FlowPage />} />
           <Route path="runs" element={<RunsPage />} />
+          <Route path="apps" element={<AppsPage />} />
+          <Route path="apps/:name" element={<AppPage />} />
           <Route path="cluster" element={<ClusterPage />} />
           <Route path="run/:id/*" element={<RunPage />} />
           <Route path="inbox" element={<InboxPage />} />

@@ -1,8 +1,10 @@
 import { Play, Trash2 } from "lucide-react";
-import { useNavigate, useParams } from "react-router";
+import { Link, useNavigate, useParams } from "react-router";
 import { api, unwrap } from "../api/client";
+import { AppLink } from "../apps/links";
+import { hasWorker, useApp } from "../apps/queries";
 import { ActionDialog, Async, DialogButton, Page, Tabs } from "../components";
-import { flowUrl } from "../lib/urls";
+import { appUrl, flowUrl } from "../lib/urls";
 import { RunList } from "../runs/RunList";
 import { Activity } from "./Activity";
 import "./flows.css";
@@ -13,12 +15,14 @@ import { StartDialog } from "./StartDialog";
 import { Triggers } from "./Triggers";
 import { VersionBadge, Versions } from "./Versions";
 
-function Actions({ name }: { name: string }) {
+function Actions({ name, app = "" }: { name: string; app?: string }) {
+  // The flow of an app can be removed only while the app has no worker.
+  const isAppStopped = useApp(app)?.releases.every((release) => !hasWorker(release));
   const navigate = useNavigate();
   const remove = () => unwrap(api.DELETE("/api/v1/flows/{name}", { params: { path: { name } } }));
   return (
     <>
-      <DialogButton
+      {(!app || isAppStopped) && <DialogButton
         icon={Trash2}
         aria-label="Remove flow"
         dialog={(onClose) => (
@@ -34,7 +38,7 @@ function Actions({ name }: { name: string }) {
             <p>This permanently deletes its versions, schedules and triggers. Its runs are not affected.</p>
           </ActionDialog>
         )}
-      />
+      />}
       <DialogButton variant="primary" icon={Play} dialog={(onClose) => <StartDialog name={name} onClose={onClose} />}>
         Start run
       </DialogButton>
@@ -51,8 +55,10 @@ function Views({ flow }: { flow: Flow }) {
     { id: "schedules", label: "Schedules", count: flow.schedules.length, view: <Schedules flow={flow} /> },
   ];
   if (flow.deployment)
+    tabs.push({ id: "triggers", label: "Triggers", count: flow.triggers.length, view: <Triggers flow={flow} /> });
+  // Only an app's workers have its code, and they decide which release is current.
+  if (flow.deployment && !flow.deployment.app)
     tabs.push(
-      { id: "triggers", label: "Triggers", count: flow.triggers.length, view: <Triggers flow={flow} /> },
       { id: "versions", label: "Versions", view: <Versions flow={flow} current={flow.deployment.version} /> },
       { id: "source", label: "Source", view: <Source flow={flow} /> },
     );
@@ -72,24 +78,39 @@ function Views({ flow }: { flow: Flow }) {
   );
 }
 
+function Subtitle({ flow: { deployment, recent_runs: [run] } }: { flow: Flow }) {
+  if (deployment?.app)
+    return (
+      <>
+        <div>{deployment.doc}</div>
+        <AppLink needsWorker app={deployment.app} release={deployment.release ?? ""} />
+      </>
+    );
+  if (deployment) return deployment.doc;
+  if (run?.app)
+    return (
+      <>
+        To start this flow by name, start a worker of the app{" "}
+        <Link className="link" to={appUrl(run.app)}>{run.app}</Link> whose release has it.
+      </>
+    );
+  return (
+    <>
+      To start this flow by name, deploy it with <code>graft deploy</code>.
+    </>
+  );
+}
+
 export function FlowPage() {
   const { name = "" } = useParams();
   const query = useFlow(name);
   const deployment = query.data?.deployment;
-  const subtitle =
-    deployment === null ? (
-      <>
-        To start this flow by name, deploy it with <code>graft deploy</code>.
-      </>
-    ) : (
-      deployment?.doc
-    );
   return (
     <Page
       title={name}
-      subtitle={subtitle}
-      badge={deployment !== undefined && <VersionBadge deployment={deployment} />}
-      actions={deployment && <Actions name={name} />}
+      subtitle={query.data && <Subtitle flow={query.data} />}
+      badge={deployment !== undefined && !deployment?.app && <VersionBadge deployment={deployment} />}
+      actions={deployment && <Actions name={name} app={deployment.app} />}
     >
       <Async query={query}>{(flow) => <Views flow={flow} />}</Async>
     </Page>

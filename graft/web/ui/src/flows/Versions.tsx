@@ -17,6 +17,7 @@ export const changesUrl = (name: string, version: number, against: number) =>
   `${flowUrl(name)}/versions?version=${version}&against=${against}`;
 
 export function VersionBadge({ deployment }: Pick<Flow, "deployment">) {
+  if (deployment?.app) return <Badge>App {deployment.app}</Badge>;
   return <Badge>{deployment ? `v${deployment.version}` : "Not deployed"}</Badge>;
 }
 

@@ -1,22 +1,26 @@
-import { Search, Workflow } from "lucide-react";
+import { Boxes, Search, Workflow } from "lucide-react";
 import { type KeyboardEvent as ReactKeyboardEvent, useEffect, useState } from "react";
 import { useNavigate } from "react-router";
+import { useApps, useHasApps } from "../apps/queries";
 import { Button, Dialog, StatusIcon } from "../components";
 import { useFlows } from "../flows/queries";
 import { useDebounced } from "../lib/search";
-import { flowUrl, runUrl } from "../lib/urls";
+import { appUrl, flowUrl, runUrl } from "../lib/urls";
 import { useRuns } from "../runs/queries";
 
 const MAX_MATCHES = 5; // of each kind
 
 function useDestinations(text: string) {
   const flows = useFlows({ live: false }).data ?? [];
+  const apps = useApps({ live: false, enabled: useHasApps() }).data ?? [];
+  const matches = ({ name }: { name: string }) => name.toLowerCase().includes(text.toLowerCase());
   const runs = useRuns({ prefix: useDebounced(text), limit: MAX_MATCHES }).data?.items ?? [];
   return [
     ...flows
-      .filter(({ name }) => name.toLowerCase().includes(text.toLowerCase()))
+      .filter(matches)
       .slice(0, MAX_MATCHES)
       .map(({ name }) => ({ to: flowUrl(name), icon: <Workflow />, label: name, note: "Flow" })),
+    ...apps.filter(matches).slice(0, MAX_MATCHES).map(({ name }) => ({ to: appUrl(name), icon: <Boxes />, label: name, note: "App" })),
     ...runs
       .filter((run) => run.run_id.startsWith(text))
       .map((run) => ({
@@ -50,8 +54,8 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
     <Dialog title="Jump to" onClose={onClose}>
       <input
         role="combobox"
-        aria-label="Flow name or run id"
-        placeholder="Flow name or run id"
+        aria-label="Flow, app or run id"
+        placeholder="Flow, app or run id"
         aria-expanded
         aria-controls="jump"
         aria-activedescendant={`jump-${active}`}
@@ -82,7 +86,7 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
   );
 }
 
-/** The quick switcher for flows and runs. */
+/** The quick switcher for flows, apps and runs. */
 export function Jump() {
   const [open, setOpen] = useState(false);
   useEffect(() => {

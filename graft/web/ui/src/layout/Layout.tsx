@@ -5,6 +5,7 @@ import { Link, Navigate, Outlet, useLocation } from "react-router";
 import { api, unwrap } from "../api/client";
 import { useOutage } from "../api/queries";
 import { useSession } from "../api/session";
+import { useHasApps } from "../apps/queries";
 import { Async, Button, Loading, toast, Toasts } from "../components";
 import { NAMESPACE, namespaceUrl, PREFIX } from "../lib/urls";
 import { ErrorBoundary } from "./ErrorBoundary";
@@ -57,6 +58,8 @@ function OutageBanner() {
 function Frame() {
   const { pathname } = useLocation();
   const main = useRef<HTMLElement>(null);
+  const hasApps = useHasApps();
+  const sections = SECTIONS.filter(({ needsApps, paths }) => !needsApps || hasApps || paths.test(pathname));
   const page = pathname.split("/", 3).join("/");
   useEffect(() => {
     scrollTo(0, 0);
@@ -74,7 +77,7 @@ function Frame() {
         <NamespaceSwitcher />
         <Jump />
         <nav aria-label="Main">
-          {SECTIONS.map(({ label, to, icon: Icon, paths }) => (
+          {sections.map(({ label, to, icon: Icon, paths }) => (
             <Link key={to} to={to} aria-current={paths.test(pathname) ? "page" : undefined}>
               <Icon />
               {label}

@@ -6,7 +6,7 @@ import { useKeys } from "../lib/keyboard";
 import { SECTIONS } from "./sections";
 
 const HELP = [
-  ["Jump to a flow or run", "Ctrl+K"],
+  ["Jump to a flow, app or run", "Ctrl+K"],
   ["Search this page", "/"],
   ["Next row", "j"],
   ["Previous row", "k"],

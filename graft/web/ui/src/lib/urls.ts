@@ -11,6 +11,8 @@ export const namespaceUrl = (name: string) => (name === "default" ? PREFIX : `${
 
 export const withNamespace = <Query>(query: Query) => (NAMESPACE ? { ...query, namespace: NAMESPACE } : query);
 
+export const appUrl = (name: string) => `/apps/${encodeURIComponent(name)}`;
+
 export const flowUrl = (name: string) => `/flows/${encodeURIComponent(name)}`;
 
 export const runUrl = (id: string) => `/run/${encodeURIComponent(id)}`;

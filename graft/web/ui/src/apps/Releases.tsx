@@ -1,0 +1,84 @@
+import { useState } from "react";
+import { Usage } from "../cluster/Usage";
+import { Badge, Button, Card, type Column, Table, Time } from "../components";
+import { plural } from "../lib/format";
+import { ReleaseName, RunCount } from "./links";
+import { type App, hasWorker, type Release } from "./queries";
+
+function columnsOf(app: App): Column<Release>[] {
+  return [
+    {
+      title: "Release",
+      className: "apps-name",
+      cell: (release) => (
+        <div className="row wrap">
+          <strong>
+            <ReleaseName release={release.release} />
+          </strong>
+          {release.release === app.current && (
+            <>
+              <Badge tone="active">Current</Badge>
+              <span className="muted small">
+                became current <Time at={app.current_since} />
+              </span>
+            </>
+          )}
+        </div>
+      ),
+    },
+    {
+      title: "First seen",
+      className: "muted wide-only",
+      cell: (release) => (release.registered_at ? <Time at={release.registered_at} /> : "Never"),
+    },
+    {
+      title: "Running steps",
+      className: "wide-only",
+      cell: (release) => {
+        if (hasWorker(release)) return <Usage used={release.running_steps} limit={release.max_steps} />;
+        // It is normal for an earlier release to have no worker.
+        return <Badge tone={release.release === app.current ? "warning" : "neutral"}>No worker</Badge>;
+      },
+    },
+    {
+      title: "Unfinished",
+      className: "end numeric",
+      cell: ({ live_runs, release }) => <RunCount count={live_runs} app={app.name} release={release} />,
+    },
+    {
+      title: "Parked",
+      className: "end numeric",
+      cell: ({ parked_runs, release }) => <RunCount parked count={parked_runs} app={app.name} release={release} />,
+    },
+  ];
+}
+
+/** The releases that are current or have workers or runs, and the others on request. */
+export function Releases({ app }: { app: App }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const inUse = app.releases.filter(
+    (release) => release.release === app.current || hasWorker(release) || release.live_runs,
+  );
+  const unused = app.releases.length - inUse.length;
+  const toggle = unused > 0 && (
+    <Button small onClick={() => setShowsAll(!showsAll)}>
+      {showsAll ? "Hide" : "Show"} {plural(unused, "unused release")}
+    </Button>
+  );
+  return (
+    <Card flush title="Releases" actions={toggle}>
+      <Table
+        label="Releases"
+        rows={showsAll ? app.releases : inUse}
+        rowKey={({ release }) => release}
+        columns={columnsOf(app)}
+      />
+      {app.releases.some((release) => release.parked_runs) && (
+        <p className="apps-note muted small">
+          A run parks if its release cannot continue it. Ship a fix or roll back: it is tried again as soon as a worker
+          of another release connects.
+        </p>
+      )}
+    </Card>
+  );
+}

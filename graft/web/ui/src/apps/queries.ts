@@ -1,0 +1,49 @@
+import { useQuery } from "@tanstack/react-query";
+import { api, type Schemas, unwrap } from "../api/client";
+import { LIVE, queryClient } from "../api/queries";
+
+export type App = Schemas["AppView"];
+export type Release = Schemas["ReleaseView"];
+
+const FIRST_APP_POLL_MS = 30_000;
+
+async function fetchApps(cursor?: string): Promise<App[]> {
+  const page = await unwrap(api.GET("/api/v1/apps", { params: { query: { cursor } } }));
+  if (page.items.length) queryClient.setQueryData(["has-apps"], true);
+  return page.next_cursor ? [...page.items, ...(await fetchApps(page.next_cursor))] : page.items;
+}
+
+export function useApps({ live = true, enabled = true } = {}) {
+  return useQuery({ ...(live && LIVE), enabled, queryKey: ["apps"], queryFn: () => fetchApps() });
+}
+
+/** Return an app once it has loaded. An empty name makes no request. */
+export const useApp = (name: string) => useApps({ enabled: !!name }).data?.find((app) => app.name === name);
+
+/** Return whether the namespace has an app. Every page calls this, so a failure is not reported as an outage. */
+export function useHasApps() {
+  const query = useQuery({
+    queryKey: ["has-apps"],
+    staleTime: ({ state }) => (state.data ? "static" : 0),
+    refetchInterval: ({ state }) => !state.data && FIRST_APP_POLL_MS,
+    async queryFn() {
+      const apps = await fetchApps().catch(() => []);
+      return apps.length > 0;
+    },
+  });
+  return query.data ?? false;
+}
+
+export function useWorkers() {
+  return useQuery({ ...LIVE, queryKey: ["workers"], queryFn: () => unwrap(api.GET("/api/v1/workers")) });
+}
+
+export function useStrandedWork(app: string) {
+  return useQuery({
+    ...LIVE,
+    queryKey: ["stranded-work", app],
+    queryFn: () => unwrap(api.GET("/api/v1/apps/{name}/stranded-work", { params: { path: { name: app } } })),
+  });
+}
+
+export const hasWorker = (release: Release) => release.max_steps > 0;
