@@ -97,6 +97,8 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "waiting": ("string", "the input it is waiting for, or ''", lambda run: run.summary.waiting or ""),
     "parked": ("bool", "whether its code cannot continue it", lambda run: run.summary.is_parked),
     "schedule": ("string", "the schedule that started it, or ''", lambda run: run.summary.schedule),
+    "app": ("string", "the app whose workers run it, or ''", lambda run: run.summary.app),
+    "release": ("string", "the release of its app that it belongs to now, or ''", lambda run: run.summary.release),
     "generation": ("int", "1, 2, …", lambda run: run.summary.generation),
     "started_at": ("string", "ISO 8601 in UTC", lambda run: iso(run.summary.started_at)),
     "ended_at": ("string", "'' until it finishes", lambda run: iso(run.summary.ended_at) or ""),

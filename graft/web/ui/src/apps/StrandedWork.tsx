@@ -42,8 +42,8 @@ function Remedy({ app }: { app: App }) {
     <Notice tone="warning">
       {app.current ? (
         <>
-          The current release, <ReleaseName release={app.current} />, lost its last worker <Time at={app.vacant_since} />
-          .
+          The current release, <ReleaseName release={app.current} />, lost its last worker{" "}
+          <Time at={app.vacant_since} />.
         </>
       ) : (
         "No worker of this app has ever connected."
@@ -68,7 +68,8 @@ export function StrandedWork({ app }: { app: App }) {
           <Table label="Waiting for a worker" rows={data.items} rowKey={(_, index) => index} columns={COLUMNS} />
           {data.total > data.items.length && (
             <p className="apps-note muted small">
-              These are the {formatCount(data.items.length)} of {formatCount(data.total)} steps that have waited longest.
+              These are the {formatCount(data.items.length)} of {formatCount(data.total)} steps that have waited
+              longest.
             </p>
           )}
         </Card>

@@ -51,7 +51,9 @@ interface AppLinkProps {
 /** The app and release of a run or a flow. */
 export function AppLink({ app: name, release, needsWorker }: AppLinkProps) {
   const app = useApp(needsWorker ? name : "");
-  const isUnserved = app?.releases.every((other) => !hasWorker(other) || ![release, app.current].includes(other.release));
+  const isUnserved = app?.releases.every(
+    (other) => !hasWorker(other) || ![release, app.current].includes(other.release),
+  );
   return (
     <span className="apps-link row wrap">
       <span>

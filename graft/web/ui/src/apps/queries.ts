@@ -22,7 +22,7 @@ export const useApp = (name: string) => useApps({ enabled: !!name }).data?.find(
 
 /** Return whether the namespace has an app. Every page calls this, so a failure is not reported as an outage. */
 export function useHasApps() {
-  const query = useQuery({
+  const query = useQuery<boolean>({
     queryKey: ["has-apps"],
     staleTime: ({ state }) => (state.data ? "static" : 0),
     refetchInterval: ({ state }) => !state.data && FIRST_APP_POLL_MS,

@@ -22,23 +22,25 @@ function Actions({ name, app = "" }: { name: string; app?: string }) {
   const remove = () => unwrap(api.DELETE("/api/v1/flows/{name}", { params: { path: { name } } }));
   return (
     <>
-      {(!app || isAppStopped) && <DialogButton
-        icon={Trash2}
-        aria-label="Remove flow"
-        dialog={(onClose) => (
-          <ActionDialog
-            danger
-            title={`Remove ${name}?`}
-            confirm="Remove flow"
-            action={remove}
-            success={`Removed ${name}`}
-            onDone={() => navigate("/flows")}
-            onClose={onClose}
-          >
-            <p>This permanently deletes its versions, schedules and triggers. Its runs are not affected.</p>
-          </ActionDialog>
-        )}
-      />}
+      {(!app || isAppStopped) && (
+        <DialogButton
+          icon={Trash2}
+          aria-label="Remove flow"
+          dialog={(onClose) => (
+            <ActionDialog
+              danger
+              title={`Remove ${name}?`}
+              confirm="Remove flow"
+              action={remove}
+              success={`Removed ${name}`}
+              onDone={() => navigate("/flows")}
+              onClose={onClose}
+            >
+              <p>This permanently deletes its versions, schedules and triggers. Its runs are not affected.</p>
+            </ActionDialog>
+          )}
+        />
+      )}
       <DialogButton variant="primary" icon={Play} dialog={(onClose) => <StartDialog name={name} onClose={onClose} />}>
         Start run
       </DialogButton>
@@ -78,7 +80,14 @@ function Views({ flow }: { flow: Flow }) {
   );
 }
 
-function Subtitle({ flow: { deployment, recent_runs: [run] } }: { flow: Flow }) {
+function Subtitle({
+  flow: {
+    deployment,
+    recent_runs: [run],
+  },
+}: {
+  flow: Flow;
+}) {
   if (deployment?.app)
     return (
       <>
@@ -91,7 +100,10 @@ function Subtitle({ flow: { deployment, recent_runs: [run] } }: { flow: Flow }) 
     return (
       <>
         To start this flow by name, start a worker of the app{" "}
-        <Link className="link" to={appUrl(run.app)}>{run.app}</Link> whose release has it.
+        <Link className="link" to={appUrl(run.app)}>
+          {run.app}
+        </Link>{" "}
+        whose release has it.
       </>
     );
   return (

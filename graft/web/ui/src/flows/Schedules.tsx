@@ -26,13 +26,13 @@ export const describeSchedule = ({ cron, description, tz, every_ms }: Schedule) 
 
 export const lacksScheduler = (schedule: Schedule) => !schedule.paused && !schedule.has_scheduler;
 
-export function SchedulerWarning({ schedules }: { schedules: readonly Schedule[] }) {
+export function SchedulerWarning({ schedules, app }: { schedules: readonly Schedule[]; app?: string }) {
   return (
     schedules.some(lacksScheduler) && (
       <Notice tone="warning">
         <strong>No scheduler is running, so scheduled runs will not start.</strong> Start one on this data directory
-        with <code className="command">graft deploy FLOW --detach</code> or <code className="command">graft serve</code>
-        .
+        with <code className="command">{app ? "graft worker MODULE:APP" : "graft deploy FLOW --detach"}</code> or{" "}
+        <code className="command">graft serve</code>.
       </Notice>
     )
   );
@@ -152,18 +152,19 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
   );
 }
 
-export function Schedules({ flow: { schedules } }: { flow: Flow }) {
+export function Schedules({ flow: { schedules, deployment } }: { flow: Flow }) {
   if (!schedules.length)
     return (
       <Card>
         <Empty icon={CalendarClock} title="No schedules">
-          Declare <code>schedules</code> in the flow, then deploy it.
+          Declare <code>schedules</code> in the flow, then {deployment?.app ? "ship a release of its app" : "deploy it"}
+          .
         </Empty>
       </Card>
     );
   return (
     <>
-      <SchedulerWarning schedules={schedules} />
+      <SchedulerWarning schedules={schedules} app={deployment?.app} />
       {schedules.map((schedule) => (
         <ScheduleCard key={schedule.name} schedule={schedule} />
       ))}

@@ -20,7 +20,10 @@ function useDestinations(text: string) {
       .filter(matches)
       .slice(0, MAX_MATCHES)
       .map(({ name }) => ({ to: flowUrl(name), icon: <Workflow />, label: name, note: "Flow" })),
-    ...apps.filter(matches).slice(0, MAX_MATCHES).map(({ name }) => ({ to: appUrl(name), icon: <Boxes />, label: name, note: "App" })),
+    ...apps
+      .filter(matches)
+      .slice(0, MAX_MATCHES)
+      .map(({ name }) => ({ to: appUrl(name), icon: <Boxes />, label: name, note: "App" })),
     ...runs
       .filter((run) => run.run_id.startsWith(text))
       .map((run) => ({

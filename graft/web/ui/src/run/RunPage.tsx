@@ -1,4 +1,5 @@
 import { Link, Navigate } from "react-router";
+import { AppLink } from "../apps/links";
 import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
 import { changesUrl } from "../flows/Versions";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
@@ -55,7 +56,7 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
       <Link className="link" to={flowUrl(run.name)}>
         {run.name}
       </Link>
-      <Version run={run} />
+      {run.app ? <AppLink app={run.app} release={run.release} needsWorker={!run.ended_at} /> : <Version run={run} />}
       <span>
         Started <Time at={run.started_at} />
         {run.started_by && ` by ${run.started_by}`}

@@ -170,10 +170,11 @@ export function RunList({ flow }: { flow?: string }) {
     sort,
     cursor,
     limit,
+    hooks,
   } = Object.fromEntries(params) as RunFilter;
   const byStatus = params.get("status") === "unfinished" ? { live: true } : { status };
   const query = useRuns(
-    { ...byStatus, name: flow ?? name, where, search: useDebounced(search), since, until, sort, cursor, limit },
+    { ...byStatus, name: flow ?? name, where, search: useDebounced(search), since, until, sort, cursor, limit, hooks },
     params.get("range") ?? "",
   );
   const sortedAmong = query.data?.sorted_among;
