@@ -143,8 +143,28 @@ class ChooseKeys:
     force: bool = False
 
 
+@frozen
+class Dismiss:
+    """A request to stop listing a failed run as failing. See `Client.dismiss`."""
+
+    run_id: str
+    reason: str = ""
+
+
 Operation = (
-    Resume | Retry | Upgrade | Resolve | Approve | Reject | Signal | Request | Cancel | Pause | Unpause | ChooseKeys
+    Resume
+    | Retry
+    | Upgrade
+    | Resolve
+    | Approve
+    | Reject
+    | Signal
+    | Request
+    | Cancel
+    | Pause
+    | Unpause
+    | ChooseKeys
+    | Dismiss
 )
 _NAMES: Final = {record: re.sub(r"\B(?=[A-Z])", "_", record.__name__).lower() for record in get_args(Operation)}
 OPERATIONS: Final[dict[str, type[Operation]]] = {name: record for record, name in _NAMES.items()}

@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from graft.api.runs import RunSummary
 
 
+FAILING: Final = ("var", "failing")
+"""The expression that selects the failed runs that still need attention. Older members reject it."""
+
+
 @frozen
 class RunQuery:
     """A filter for runs. A run must satisfy every condition.
@@ -76,9 +80,16 @@ class CandidateRun:
     """A run that is being matched against a query. Details load lazily. `now` is Unix time in milliseconds."""
 
     def __init__(
-        self, summary: RunSummary, read: Callable[[], RunDetails], read_causes: Callable[[], str], now: int
+        self,
+        summary: RunSummary,
+        read: Callable[[], RunDetails],
+        read_causes: Callable[[], str],
+        now: int,
+        *,
+        is_failing: bool = False,
     ) -> None:
         self.summary, self.now, self._read, self.read_causes = summary, now, read, read_causes
+        self.is_failing = is_failing
 
     @cached_property
     def details(self) -> RunDetails:
@@ -92,6 +103,8 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "id": ("string", "the run id", lambda run: run.summary.run_id),
     "name": ("string", "the flow name", lambda run: run.summary.name),
     "status": ("string", "running, waiting, interrupted, succeeded, …", lambda run: run.summary.condition),
+    "failing": ("bool", "failed, and not dismissed, handled or superseded", lambda run: run.is_failing),
+    "dismissed": ("string", "who dismissed its failure and why, or ''", lambda run: run.summary.dismissed),
     "reason": ("string", "the reason for the status", lambda run: run.summary.reason),
     "paused": ("string", "why it is paused, or ''", lambda run: run.summary.paused),
     "waiting": ("string", "the input it is waiting for, or ''", lambda run: run.summary.waiting or ""),

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from graft.api.operations import Cancel, Operation, Pause, Upgrade, operation_name
+from graft.api.operations import Cancel, Dismiss, Operation, Pause, Upgrade, operation_name
 from graft.app.data_directory import is_served
 from graft.app.env_files import read_env_files
 from graft.app.environment_changes import named_variables, remaining_tasks, selects_service
@@ -88,7 +88,7 @@ class EnvironmentChecks:
         try:
             variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
         except UsageError as error:
-            if isinstance(operation, (Pause, Cancel)) or os.environ.get(ACCEPT_VARIABLE) == "1":
+            if isinstance(operation, (Pause, Cancel, Dismiss)) or os.environ.get(ACCEPT_VARIABLE) == "1":
                 return self._caller
             hint = f"restore the file, pass another with --env-file, or set {ACCEPT_VARIABLE}=1 to do without"
             raise UsageError(f"run {operation.run_id} needs its env file: {error.message}", hint=hint) from None
@@ -101,7 +101,7 @@ class EnvironmentChecks:
     async def _rebinds(self, operation: Operation, fingerprint: Fingerprint) -> bool:
         """Return whether the run will take this command's environment, because the owner does not have its own."""
         run = await self._service.summary(operation.run_id)
-        if run.status in FINAL or isinstance(operation, Pause):
+        if run.status in FINAL or isinstance(operation, (Pause, Dismiss)):
             return isinstance(operation, Upgrade)
         owner = read_lock_owner(Path(self._location.data, LOCK))
         has_same_owner = self._service.is_remote and owner is not None and owner.pid == fingerprint.owner_pid

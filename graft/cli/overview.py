@@ -32,6 +32,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "signal": "Send a signal to a run.",
         "request": "Send a request to a run, and print its reply.",
         "cancel": "Cancel a run.",
+        "dismiss": "Stop listing failed runs as failing.",
         "pause": "Stop starting new steps in a run.",
         "unpause": "Continue a paused run.",
         "choose-keys": "Choose the idempotency keys of restored async runs.",

@@ -707,6 +707,14 @@ class Client:
         """
         await self.submit(operations.ChooseKeys(run_id, keys, reason, force))
 
+    async def dismiss(self, run_id: str, reason: str = "") -> None:
+        """Stop listing a failed run as failing, for all users, until a retry of it fails.
+
+        Raises:
+            RunConflict: If the run has not failed.
+        """
+        await self.submit(operations.Dismiss(run_id, reason))
+
     async def retry(self, run_id: str, path: str | None = None, reason: str = "", *, force: bool = False) -> None:
         """Reopen a finished run, or give the parked steps of an unfinished one a new retry budget.
 

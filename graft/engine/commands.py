@@ -408,6 +408,16 @@ class UnpauseRun(Command):
     note: Annotated[str, Since(3)] = ""  # user and note
 
 
+class DismissRun(Command):
+    """Record that the failure of this generation of a run needs no more attention. Idempotent."""
+
+    tag = 105
+    since_version = 13
+    run: int
+    generation: int
+    note: str  # user and note
+
+
 class RetryRun(Command):
     """Start the next generation of a finished run, or reset the retry budget of parked steps.
 

@@ -48,6 +48,7 @@ from graft.engine.commands import (
     Decided,
     Decision,
     DeployFlow,
+    DismissRun,
     DrainMember,
     DropPlans,
     ExpirePayloads,
@@ -97,6 +98,7 @@ from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
 from graft.engine.operations import (
     answers,
+    dismissal,
     expiry,
     interaction,
     key_choice,
@@ -748,6 +750,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     CancelRun: _single_section(Engine._cancel),
     PauseRun: _single_section(Engine._pause_run),
     UnpauseRun: _single_section(Engine._unpause_run),
+    DismissRun: _on_state(dismissal.dismiss),
     RetryRun: _single_section(Engine._retry),
     UpgradeRun: _single_section(Engine._upgrade),
     ResolveStep: _on_state(uncertainty.resolve),

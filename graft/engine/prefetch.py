@@ -15,6 +15,7 @@ from graft.engine.commands import (
     Command,
     Decided,
     DeployFlow,
+    DismissRun,
     FireSchedule,
     FireTrigger,
     ForgetResults,
@@ -99,6 +100,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
             loads.append(Want("record", run))  # first, since its drain may evict the plan and the ids
             loads += [Want("plan", plan)] if plan else []
             loads += [Want("id", anomaly_key(run, anomaly_id)) for anomaly_id, _ in anomalies]
+        case DismissRun(run=run):
+            loads.append(Want("record", run))
         case RemoveRuns(runs=runs):
             loads += [Want("record", run) for run, _ in runs]
         case SweepRun(run=run, limit=limit) if run in s.removed:

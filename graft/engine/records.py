@@ -323,6 +323,7 @@ class Run(Record):
     replies: int = 0  # increases whenever the outcome of a request may have changed
     shared_pools: tuple[PoolDeclaration, ...] = ()  # see `graft.engine.scheduler.shared_pools`
     contested_signal: str = ""  # the first signal that several of its flows have waited for at once
+    dismissed: str = ""  # the user and the note, if the failure of this generation was dismissed
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""

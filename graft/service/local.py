@@ -394,6 +394,8 @@ class LocalService(StateReader):
                 await runs.unpause(run_id, reason, by=user)
             case operations.ChooseKeys(run_id, keys, reason, force):
                 await runs.choose_keys(run_id, keys, reason, force=force, by=user)
+            case operations.Dismiss(run_id, reason):
+                await runs.dismiss(run_id, reason, by=user)
             case _:
                 assert_never(operation)
 

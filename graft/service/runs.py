@@ -24,6 +24,7 @@ from graft.engine.commands import (
     CancelRun,
     ChooseKeys,
     ClearRun,
+    DismissRun,
     ForgetResults,
     MoveRun,
     PauseRun,
@@ -79,7 +80,7 @@ from graft.service.upgrades import (
     check_reused_results,
     plan_upgrade,
 )
-from graft.statuses import FINAL, INTERRUPTED, MANUAL, STORE_FULL
+from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, STORE_FULL
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
@@ -596,6 +597,15 @@ class Runs(RunReader):
             self._raise_if_rejected(NO_CHOICE, run, took_effect=False)
         command = ChooseKeys(run.no, keys, force, format_attribution(by, reason), **host.stamp())
         rejection = (await host.submitter.request(command)).refused
+        self._raise_if_rejected(rejection, run, took_effect=False)
+
+    async def dismiss(self, run_id: str, reason: str = "", *, by: str = "") -> None:
+        """Stop listing a failed run as failing. Raises RunConflict for any other run."""
+        run = self._run(run_id)
+        if run.status not in BAD:
+            raise RunConflict(f"run {run.id} has not failed: {run.status}", hint="only failed runs can be dismissed")
+        command = DismissRun(run.no, run.generation, format_attribution(by, reason), **self._host.stamp())
+        rejection = (await self._host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, took_effect=False)
 
     async def _unpause(self, run: Run, description: str) -> None:

@@ -78,6 +78,7 @@ def next_generation(
     if s.meta.rules >= 2:
         run.pauses = (*run.pauses, (run.ended_wall, max(run.ended_wall, s.meta.clock)))[-MAX_PAUSES:]
     run.error, run.ended_wall, run.out = None, 0, 0
+    run.dismissed = ""
     s.move_run(run, "reopen", note)
     s.write("live", run_key(run.no), b"")
     fairness.join(s, run)

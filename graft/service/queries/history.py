@@ -56,6 +56,7 @@ from graft.service.queries.artifacts import list_artifacts
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
 from graft.service.queries.deployment_views import schedule_view
+from graft.service.queries.failures import FailureFinder
 from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
 from graft.service.queries.inputs import evaluate_inputs
 from graft.service.queries.run_index import CandidatePage
@@ -64,8 +65,8 @@ from graft.service.queries.run_views import (
     blocking_reason,
     event_views,
     first_awaited_run,
-    is_run_parked,
     index_before,
+    is_run_parked,
     map_view,
     no_queue_reason,
     run_view,
@@ -73,7 +74,7 @@ from graft.service.queries.run_views import (
 )
 from graft.service.queries.search import RunFilter, listed_params, run_causes, run_details
 from graft.service.queries.waits import WaitInspector
-from graft.statuses import FINAL
+from graft.statuses import BAD, FINAL
 from graft.storage import DiskReader, open_reader
 from graft.worker.spilled_inputs import InputLoader
 
@@ -140,6 +141,7 @@ class RunReader:
         wall-clock milliseconds. Raises UsageError for an invalid query.
         """
         run_filter = RunFilter(query)
+        failures = FailureFinder(self._view, self.candidates, self._checkpoint)
         low = below
         while low is None or low > 1:
             page = FULL_SCAN
@@ -151,16 +153,31 @@ class RunReader:
             if page.numbers is not None:
                 heads = self._view.heads_of(page.numbers)
             low = page.low
-            for count, head in enumerate(heads, 1):
-                run = self._view.run(head.no) if run_filter.may_match(head) and belongs_to(namespace, head.id) else None
-                summary = None if run is None else mark(self._summary(run))
-                if run is not None and summary is not None:
-                    details, causes = partial(run_details, self._view, run), partial(run_causes, self._view, run)
-                    candidate = CandidateRun(summary, details, causes, now)
-                    summary = summary if run_filter.matches(candidate) else None
-                yield head.no, summary
-                if count % CHECKPOINT_INTERVAL == 0:
+            while batch := list(islice(heads, CHECKPOINT_INTERVAL)):
+                eligible = {
+                    head.no: head for head in batch if run_filter.may_match(head) and belongs_to(namespace, head.id)
+                }
+                failing = await failures.failing_among(eligible.values()) if run_filter.uses_failing else set()
+                for head in batch:
+                    is_failing = head.no in failing
+                    if head.no in eligible and not run_filter.rules_out(is_failing=is_failing):
+                        yield head.no, self._match(run_filter, head.no, now, mark, is_failing=is_failing)
+                    else:
+                        yield head.no, None
+                if len(batch) == CHECKPOINT_INTERVAL:
                     await self._checkpoint()
+
+    def _match(self, run_filter: RunFilter, no: int, now: int, mark: Mark, *, is_failing: bool) -> RunSummary | None:
+        """Return the summary of a run if it exists and matches."""
+        run = self._view.run(no)
+        if run is None:
+            return None
+        summary = mark(self._summary(run))
+        details = partial(run_details, self._view, run)
+        causes = partial(run_causes, self._view, run)
+        # The run may have been retried since its batch was read.
+        candidate = CandidateRun(summary, details, causes, now, is_failing=is_failing and run.status in BAD)
+        return summary if run_filter.matches(candidate) else None
 
     found = search  # the released name
 

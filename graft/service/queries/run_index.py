@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import sqlite3  # imported lazily at run time
 
 DIRECTORY: Final = "search"  # in the data directory
-FILE: Final = "runs-2.sqlite"  # the version changes with the schema or the terms; the owner deletes other versions
+FILE: Final = "runs-3.sqlite"  # the version changes with the schema or the terms; the owner deletes other versions
 HASHED_FILE: Final = "hashed-" + FILE
 PAGE_SIZE: Final = 200  # runs per lookup
 BUSY_SECONDS: Final = 1.0

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
 
-from graft.api.run_query import FIELDS, CandidateRun, RunDetails, RunQuery
+from graft.api.run_query import FAILING, FIELDS, CandidateRun, RunDetails, RunQuery
 from graft.api.timestamps import iso
 from graft.engine.driver.state.reasons import brief_value, plain_reason
 from graft.engine.driver.state.view import RunHead, StateView
@@ -28,7 +28,7 @@ from graft.plan import ErrorRecord
 from graft.plan.codec import frozen as without_lists
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
 from graft.plan.tags import displayed
-from graft.statuses import FINAL
+from graft.statuses import BAD, FINAL
 
 _WORD: Final = re.compile(r"\w+")
 MAX_TEXT: Final = 20_000  # searchable characters per run, and again for its causes
@@ -142,6 +142,17 @@ def _hash_term(fact: str) -> str:
     return "x" + blake2b(fact.encode(errors="replace"), digest_size=8).hexdigest()
 
 
+def params_term(view: StateView, run: Run) -> str:
+    """Return the term that is shared by the runs of a flow with equal params and an equal alias."""
+    work = f"{run.name}\0{run.alias}\0".encode(errors="replace") + (view.params(run.no, 0) or b"")
+    return "w" + blake2b(work, digest_size=16).hexdigest()
+
+
+def schedule_term(run: Run) -> str:
+    """Return the term that is shared by the scheduled runs of a schedule."""
+    return _hash_term(f"scheduled by {run.name}\0{run.schedule}")
+
+
 def index_terms(view: StateView, run: Run) -> set[str]:
     """Return the index terms of a finished run: its words, its comparable fields and its start time."""
     details = run_details(view, run)
@@ -151,6 +162,10 @@ def index_terms(view: StateView, run: Run) -> set[str]:
     fields |= {f"labels.{name}": value for name, value in details.labels.items()}
     facts = {term for name, value in fields.items() if (term := _equality_term(name, value)) is not None}
     facts.update(_bucket_term(bits, run.started_wall >> bits) for bits in BUCKET_BITS)
+    if run.status == "succeeded":  # These terms find the success that supersedes a failure.
+        facts.add(params_term(view, run))
+        if run.scheduled_time:
+            facts.add(schedule_term(run))
     text = searched_text(run.id, run.name, plain_reason(run.reason), details)
     return facts.union(tokenize(text), tokenize(run_causes(view, run)))
 
@@ -211,6 +226,14 @@ def _required_terms(tree: Tree) -> Iterator[str]:
                         yield term
 
 
+def _excluded_flows(tree: Tree) -> Iterator[str]:
+    """Yield the flow names that the expression rules out with `name != NAME`."""
+    for condition in _conjuncts(tree):
+        match condition:
+            case ("compare", ("var", "name"), (("!=", ("const", str(name))),)):
+                yield name
+
+
 def _field(tree: Tree) -> str | None:
     """Return the indexed field that `tree` refers to, if any."""
     match tree:
@@ -237,11 +260,19 @@ class RunFilter:
             self.terms.add(term)
         self._program, self._referenced = None, dict[str, frozenset[str]]()
         self._started: tuple[int, int] | None = None
+        self.uses_failing = False
+        self._only_failed = False
+        self._excluded_flows = frozenset[str]()
         if query.where is not None:
             try:
                 tree = without_lists(query.where)
                 self._program = compile_tree(tree)
                 self.terms.update(_required_terms(tree))
+                self.uses_failing = FAILING in walk(tree)
+                self._only_failed = FAILING in _conjuncts(tree)
+                if self._only_failed:
+                    self.terms.add(" ".join(str(_equality_term("status", status)) for status in sorted(BAD)))
+                self._excluded_flows = frozenset(_excluded_flows(tree))
                 if (started := _start_range(tree)) != (0, END_OF_TIME - 1):
                     self._started = started
                     self.terms.add(_range_term(*started))
@@ -255,9 +286,15 @@ class RunFilter:
         return (
             run.id.startswith(query.prefix)
             and query.name in ("", run.name)
+            and (not self._only_failed or run.status in BAD)
+            and not (self._excluded_flows and unqualified(run.name) in self._excluded_flows)
             and (query.hooks or HOOK_MARK not in run.id)
             and (self._started is None or self._started[0] <= run.started_wall <= self._started[1])
         )
+
+    def rules_out(self, *, is_failing: bool) -> bool:
+        """Return whether `failing` alone decides against a run, which saves reading it."""
+        return self._only_failed and not is_failing
 
     def matches(self, run: CandidateRun) -> bool:
         """Return whether the run matches. Raises UsageError if the expression fails on it."""

@@ -154,6 +154,11 @@ async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
     await service.submit(operations.ChooseKeys(run_id, body.keys, body.reason, body.force))
 
 
+async def dismiss_run(service: Service, run_id: str, body: ReasonRequest) -> None:
+    """Stop listing a failed run as failing, until a retry of it fails."""
+    await service.submit(operations.Dismiss(run_id, body.reason))
+
+
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
     """Record whether an uncertain step took effect."""
     result = "" if body.result is None else msgspec.json.encode(body.result).decode()
@@ -195,6 +200,12 @@ async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
     return await for_each_run(service, body.run_ids, lambda run_id: cancel_run(service, run_id, request))
 
 
+async def dismiss_runs(service: Service, body: BulkRequest) -> BulkResult:
+    """Dismiss several failed runs."""
+    request = ReasonRequest(body.reason)
+    return await for_each_run(service, body.run_ids, lambda run_id: dismiss_run(service, run_id, request))
+
+
 async def choose_keys_of_runs(service: Service, body: BulkKeysRequest) -> BulkResult:
     """Choose the idempotency keys of several runs."""
     request = KeysRequest(body.keys, body.reason, body.force)
@@ -230,10 +241,12 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/unpause", unpause_run, ACT),
     Route("POST", "/runs/{run_id}/resume", resume_run, ACT),
     Route("POST", "/runs/{run_id}/choose-keys", choose_keys, ACT),
+    Route("POST", "/runs/{run_id}/dismiss", dismiss_run, ACT),
     Route("POST", "/runs/{run_id}/resolve", resolve_step, ACT),
     Route("POST", "/runs/{run_id}/approve", approve_step, ACT),
     Route("POST", "/runs/{run_id}/reject", reject_step, ACT),
     Route("POST", "/runs/{run_id}/signal", signal_run, ACT, resolves_alias=True),
     Route("POST", "/bulk/cancel", cancel_runs, ACT),
+    Route("POST", "/bulk/dismiss", dismiss_runs, ACT),
     Route("POST", "/bulk/choose-keys", choose_keys_of_runs, ACT),
 )
