@@ -193,6 +193,7 @@ class RunSummary:
             `waiting`, this does not mean that it needs a user.
         is_parked: True if its code cannot replay or continue it. A step that is only out of retries does not park its
             run. Members before cluster version 13 do not report this.
+        dismissed: If its failure was dismissed, the user and their note, as `by NAME: NOTE`.
     """
 
     run_id: str
@@ -218,6 +219,7 @@ class RunSummary:
     starter: str = ""
     awaited_run: str = ""
     is_parked: bool = False
+    dismissed: str = ""
 
     @property
     def condition(self) -> str:

@@ -463,6 +463,15 @@ async def test_a_run_that_was_not_restored_has_no_keys_to_choose(harness):
         await harness.service.submit(operations.ChooseKeys("r", "any"))
 
 
+async def test_a_dismissal_lasts_until_the_run_is_retried(harness):
+    await harness.run(FAILING)
+    await harness.service.submit(operations.Dismiss("r", "known"))
+    assert (await harness.service.summary("r")).dismissed.endswith(": known")
+    await harness.service.submit(operations.Retry("r"))
+    assert await harness.finish() == "failed"
+    assert not (await harness.service.summary("r")).dismissed
+
+
 async def test_retry(harness):
     assert (await harness.run(FAILING)).status == "failed"
     (harness.base / "fixed").touch()

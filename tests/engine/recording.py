@@ -37,6 +37,7 @@ from graft.engine.commands import (
     ClaimBlobs,
     ClearRun,
     ConfirmEnded,
+    DismissRun,
     FirstSignal,
     ForceFailover,
     ForgetJobs,
@@ -361,6 +362,21 @@ async def key_choice(base: Path) -> None:
     assert len(harness.engine.state.runs[1].key_choice.earlier) == 2
 
 
+async def dismissal(base: Path) -> None:
+    """Dismiss a failed run twice, retry it, and refuse a late dismissal of its first failure."""
+    await trio.lowlevel.checkpoint()
+    harness = EngineHarness()
+    harness.register("a")
+    harness.start(flow(task("work")))
+    harness.settle(harness.key("work"), "failed")
+    assert not harness.apply(DismissRun(1, 1, "by ann")).refused
+    assert not harness.apply(DismissRun(1, 1, "by bob")).refused
+    harness.retry()
+    harness.settle(harness.key("work"), "failed")
+    assert harness.apply(DismissRun(1, 1, "by ann")).refused
+    assert not harness.apply(DismissRun(1, 2, "by bob")).refused
+
+
 async def releases(base: Path) -> None:
     """Claim, lose and confirm a `once` attempt, park its run on a new release, roll that back, and move the run."""
     await trio.lowlevel.checkpoint()
@@ -435,6 +451,7 @@ TOGETHER: Final = {
     "expiry": expiry,
     "failover": failover,
     "key_choice": key_choice,
+    "dismissal": dismissal,
     "claims": claims,
     "peers": peers,
     "releases": releases,

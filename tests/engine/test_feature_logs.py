@@ -22,6 +22,7 @@ STATES = {
     "claims": (7, "cf6727cec97fca5d"),
     "costs": (10, "2e5aa5a1c13a08da"),
     "deployments": (8, "750a88722aa16ea9"),
+    "dismissal": (10, "9ff3f3b69d70254c"),
     "doubts": (15, "af58b3a57539833c"),
     "expiry": (22, "7e1e2cd1a30576a6"),
     "failover": (11, "2491a68330a2d12d"),

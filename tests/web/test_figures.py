@@ -3,10 +3,8 @@
 from collections import Counter
 
 import pytest
-from attrs import evolve
 
 from graft import formatting
-from graft.api.deployments import MomentView
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.operations import Pause, Retry
 from graft.api.runs import RunSummary, error_line
@@ -174,7 +172,7 @@ async def test_a_duration_stops_growing_while_the_run_is_paused(api):
     assert (gate["took_ms"], gate["counting_from"]) == (view.idle[0][0] - gate["started_at"], None)
 
 
-async def test_a_backfill_of_earlier_dates_does_not_hide_a_failure(api, monkeypatch):
+async def test_a_backfill_of_earlier_dates_does_not_hide_a_failure(api):
     async def backfill(start, end):
         body = {"start": f"2020-01-{start}", "end": f"2020-01-{end}"}
         started = (await api.post_ok("/schedules/f/backfill", **body)).json()["started"]
@@ -198,13 +196,6 @@ async def test_a_backfill_of_earlier_dates_does_not_hide_a_failure(api, monkeypa
         assert [run["run_id"] for run in runs] == [*earlier, *later][::-1][:limit]
         assert all(run["run_id"] == scheduled_run_id("f", run["scheduled_for"]) for run in runs)
     assert (await api.read("/flows"))["items"][0]["recent_runs"][0]["run_id"] == later[-1]
-
-    with monkeypatch.context() as patch:  # the backfill is all that the overview scans
-        patch.setattr(health, "SCANNED_RUNS", len(earlier))
-        (schedule,), recent = await api.service.schedules(), await api.service.list(len(earlier))
-        fired = evolve(schedule, past=(MomentView(runs[0]["scheduled_for"], later[-1]),))
-        (failures,) = await health.failing_flows(api.service, recent, [fired])
-        assert [run.run_id for run in failures] == later[:0:-1]
 
     await api.service.start_run(Start(api.compile(NIGHTLY).plan, {"day": "2020-01-01"}, api.base, "manual"))
     await api.engine.wait("manual")

@@ -1,4 +1,4 @@
-"""The flows that are deployed, scheduled or recently run, and detection of failing flows and late runs."""
+"""The flows that are deployed, scheduled or recently run, and detection of failures, broken triggers and late runs."""
 
 from __future__ import annotations
 
@@ -13,18 +13,22 @@ from attrs import Factory, define, frozen
 
 from graft.api.deployments import MAX_BACKFILL_BATCH, DeploymentSummary, ScheduleView
 from graft.api.protocol import RunReader
-from graft.api.run_query import RunQuery
+from graft.api.run_query import FAILING, RunQuery
 from graft.api.runs import RunSummary
 from graft.engine.driver.state.reasons import plain_reason
-from graft.errors import TOO_OLD, Rejected, UnknownFlow
+from graft.errors import TOO_OLD, Rejected, UnknownFlow, UsageError
 from graft.statuses import BAD
 
 GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
 MIN_SAMPLES: Final = 3
 
-SCANNED_RUNS: Final = 1000  # the newest runs, in which failing flows and those without a deployment are found
+SCANNED_RUNS: Final = 1000  # the newest runs, in which the flows without a deployment are found
 RECENT_RUNS: Final = 12  # per flow
+
+MAX_COUNTED_FAILURES: Final = 100  # per flow
+MAX_SKIPPED_FLOWS: Final = 100  # This bounds the size of a query.
+FAILURE_PAGE_SIZE: Final = 300
 
 
 @frozen
@@ -54,11 +58,10 @@ def _by_flow(runs: Iterable[RunSummary]) -> dict[str, list[RunSummary]]:
 
 
 def open_failures(runs: Iterable[RunSummary]) -> list[RunSummary]:
-    """Return the failed runs of a flow that no success has cleared, latest first. `runs` is ordered newest first.
+    """Estimate the failing runs of a flow, latest first, for a member that does not have the field `failing`.
 
-    A success clears the failures that precede it both in start time and in nominal time. So a backfill does not hide
-    the failure of a later date, and its own failures are not hidden by the runs that came before it. Only a scheduled
-    run clears the failure of another.
+    A success clears the failures that precede it both in start time and in nominal time. Only a scheduled run clears
+    the failure of another.
     """
     failures, cleared_until, scheduled_until = [], 0, 0
     for run in sorted(runs, key=attrgetter("started_at"), reverse=True):
@@ -71,21 +74,84 @@ def open_failures(runs: Iterable[RunSummary]) -> list[RunSummary]:
 
 
 async def flow_failures(reader: RunReader, name: str) -> list[RunSummary]:
-    """Return the `open_failures` of a flow, looking past a backfill of the largest size."""
-    return open_failures(await _newest_runs(reader, name, RECENT_RUNS + MAX_BACKFILL_BATCH))
+    """Return up to `SCANNED_RUNS` failing runs of a flow (`graft.service.queries.failures`), latest first."""
+    try:
+        async with aclosing(reader.find(RunQuery(name=name, where=FAILING), SCANNED_RUNS)) as runs:
+            return _latest_first([run async for run in runs])
+    except UsageError:  # An older member rejects the field.
+        return open_failures(await _newest_runs(reader, name, RECENT_RUNS + MAX_BACKFILL_BATCH))
 
 
-async def failing_flows(
-    reader: RunReader, recent: Sequence[RunSummary], schedules: Iterable[ScheduleView]
-) -> list[list[RunSummary]]:
-    """Return the `open_failures` of each flow that has any, given the `SCANNED_RUNS` newest runs."""
-    flows = _by_flow(recent)
-    failures = {name: open_failures(runs) for name, runs in flows.items()}
-    for schedule in schedules if len(recent) >= SCANNED_RUNS else ():
-        fired_at = max((firing.at for firing in schedule.past if firing.run_id), default=0)
-        if (runs := flows.get(schedule.flow)) and all(run.nominal_time < fired_at for run in runs):
-            failures[schedule.flow] = await flow_failures(reader, schedule.flow)  # a backfill has displaced that run
-    return [runs for runs in failures.values() if runs]
+@frozen
+class Failures:
+    """The failing runs of each flow, latest first.
+
+    Attributes:
+        flows: A flow with more than `MAX_COUNTED_FAILURES` lists only some of them, but more than that number.
+        is_estimate: True if the member is too old to find them, so that they are `open_failures` among recent runs.
+    """
+
+    flows: list[list[RunSummary]]
+    is_estimate: bool = False
+
+
+async def failing_flows(reader: RunReader, recent: Sequence[RunSummary]) -> Failures:
+    """Find every flow that has a failing run or hook, given the `SCANNED_RUNS` newest runs."""
+    flows = defaultdict[str, list[RunSummary]](list)
+    below = None
+    while True:
+        # Skipping the flows that have many failures keeps one outage from slowing the search for the others.
+        full = [name for name, runs in flows.items() if len(runs) > MAX_COUNTED_FAILURES][:MAX_SKIPPED_FLOWS]
+        others = [("compare", ("var", "name"), (("!=", ("const", name)),)) for name in full]
+        query = RunQuery(hooks=True, where=("and", FAILING, *others) if others else FAILING)
+        try:
+            page = await reader.find_page(query, FAILURE_PAGE_SIZE, below)
+        except UsageError:  # An older member rejects the field.
+            estimates = map(open_failures, _by_flow(recent).values())
+            return Failures([runs for runs in estimates if runs], is_estimate=True)
+        for run in page.runs:
+            flows[run.name].append(run)
+        below = page.below
+        if below is None:
+            return Failures([_latest_first(runs) for runs in flows.values()])
+
+
+@frozen
+class BrokenTrigger:
+    """A trigger that cannot start runs, or whose latest event since the flow was deployed failed or was rejected.
+
+    Attributes:
+        name: The name of the flow.
+        kind: `webhook`, `file` or `flow`.
+        at: The time of that event, if one is the cause.
+    """
+
+    name: str
+    trigger: str
+    kind: str
+    detail: str
+    at: int | None = None
+
+
+async def broken_triggers(reader: RunReader) -> list[BrokenTrigger]:
+    """List the broken triggers of all deployed flows. Only the member that rejected a delivery knows about it."""
+    broken = []
+    for flow in await _deployments(reader):
+        if not flow.trigger_count:
+            continue
+        try:
+            triggers = (await reader.deployment(flow.name)).triggers
+        except UnknownFlow:  # It has just been removed.
+            continue
+        for trigger in triggers:
+            events = [event for event in (*trigger.deliveries, *trigger.firings) if event.at >= flow.activated_at]
+            latest = max(events, key=attrgetter("at"), default=None)
+            if trigger.problem:
+                broken.append(BrokenTrigger(flow.name, trigger.name, trigger.kind, plain_reason(trigger.problem)))
+            elif latest is not None and latest.outcome in ("failed", "rejected"):
+                detail = f"{latest.outcome}: {latest.reason}"
+                broken.append(BrokenTrigger(flow.name, trigger.name, trigger.kind, detail, latest.at))
+    return broken
 
 
 def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int) -> Iterator[LateItem]:

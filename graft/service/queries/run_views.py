@@ -182,6 +182,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         release=release,
         alias=run.alias,
         starter=run.starter,
+        dismissed=run.dismissed,
         awaited_run=awaited_run,
         is_parked=is_parked,
     )

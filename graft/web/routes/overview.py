@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Sequence
 from typing import Final
 
 from attrs import frozen
@@ -10,25 +11,51 @@ from attrs import frozen
 from graft.api.deployments import ScheduleView
 from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery
-from graft.api.runs import InboxItem
-from graft.app.analysis.health import SCANNED_RUNS, LateItem, failing_flows, late_schedules, slow_runs
+from graft.api.runs import InboxItem, RunSummary
+from graft.app.analysis.health import (
+    MAX_COUNTED_FAILURES,
+    SCANNED_RUNS,
+    BrokenTrigger,
+    LateItem,
+    broken_triggers,
+    failing_flows,
+    late_schedules,
+    slow_runs,
+)
 from graft.platform.wall_clock import now_ms
 from graft.web.records import RunRow, run_row
 from graft.web.routing import Route
 
 MAX_ROWS: Final = 20
+MAX_RUNS_PER_FLOW: Final = 5
 
 
 @frozen
 class FailingFlow:
-    """A flow with failed runs that no success has cleared. `failures` counts them, and `run` is the latest.
+    """A flow with failed runs that are not dismissed, handled by their starter or superseded by the same work.
 
-    A success clears the failures that started before it, except those of later scheduled times.
+    Attributes:
+        failures: Their number, up to 100. `has_more` is true if there are more.
+        run: The latest. `runs` has the latest five.
+        last_ended_at: When the last of the counted ones failed.
     """
 
     name: str
     failures: int
     run: RunRow
+    runs: list[RunRow]
+    has_more: bool
+    last_ended_at: int
+
+
+@frozen
+class UnservedApp:
+    """An app with `runs` that wait for a worker. `since` and `detail` describe the longest wait."""
+
+    app: str
+    runs: int
+    since: int
+    detail: str
 
 
 @frozen
@@ -36,7 +63,12 @@ class Overview:
     """What needs attention. Each list has at most 20 entries, and its count covers all of them.
 
     Attributes:
-        failing: Based on the latest 1000 runs.
+        failing: The flows and hooks with failing runs, however old. `GET /runs?where=failing&hooks=true` lists those.
+        is_failing_estimated: True if the member is too old for that. `failing` then covers the latest 1000 runs, and
+            any later success clears a failure.
+        parked: The runs that their code cannot continue.
+        needs_input: The part of `waiting` that is not in `parked`, `no_worker` or `broken_triggers`.
+        is_clear: True if nothing is failing, parked, broken, waiting, interrupted or late.
         running: The unfinished runs that are not blocked on a user, with queued ones last.
         upcoming: The schedules that are due next.
         statuses: The number of runs by status, among the latest 1000.
@@ -53,24 +85,68 @@ class Overview:
     upcoming: list[ScheduleView]
     recent: list[RunRow]
     statuses: dict[str, int]
+    is_failing_estimated: bool
+    parked: list[RunRow]
+    parked_count: int
+    broken_triggers: list[BrokenTrigger]
+    broken_triggers_count: int
+    no_worker: list[UnservedApp]
+    no_worker_count: int
+    needs_input: list[InboxItem]
+    needs_input_count: int
+    is_clear: bool
+
+
+def _failing_flow(runs: Sequence[RunSummary]) -> FailingFlow:
+    rows = [run_row(run) for run in runs[:MAX_RUNS_PER_FLOW]]
+    return FailingFlow(
+        name=runs[0].name,
+        failures=min(len(runs), MAX_COUNTED_FAILURES),
+        run=rows[0],
+        runs=rows,
+        has_more=len(runs) > MAX_COUNTED_FAILURES,
+        last_ended_at=max(run.ended_at or 0 for run in runs),
+    )
+
+
+def _unserved_apps(waiting: Sequence[InboxItem], live: Sequence[RunSummary]) -> list[UnservedApp]:
+    app_of = {run.run_id: run.app for run in live}
+    by_app = defaultdict[str, list[InboxItem]](list)
+    for item in sorted(waiting, key=lambda item: item.since):
+        if item.kind == "no_worker" and item.run_id in app_of:
+            by_app[app_of[item.run_id]].append(item)
+    return [
+        UnservedApp(app, len({item.run_id for item in items}), items[0].since, items[0].ask)
+        for app, items in by_app.items()
+    ]
 
 
 async def get_overview(reader: RunReader) -> Overview:
-    """Summarize what is failing, running, late or waiting for a user."""
+    """Summarize what is failing, parked, broken, running, late or waiting for a user."""
     recent = (await reader.find_page(RunQuery(), SCANNED_RUNS)).runs
     live = [run async for run in reader.find(RunQuery(live=True))]
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
-    failures = await failing_flows(reader, recent, schedules)
-    failing = [FailingFlow(runs[0].name, len(runs), run_row(runs[0])) for runs in failures]
+    failures = await failing_flows(reader, recent)
+    broken = await broken_triggers(reader)
+    unserved = _unserved_apps(waiting, live)
+    parked = [run for run in live if run.is_parked]
+    parked_ids = {run.run_id for run in parked}
+    needs_input = [
+        item
+        for item in waiting
+        if item.kind not in ("no_worker", "trigger")
+        and not (item.kind in ("parked", "unreplayable") and item.run_id in parked_ids)
+    ]
     waiting_runs = {item.run_id for item in waiting}
     running = [run for run in live if run.waiting is None or run.run_id not in waiting_runs]
     running.sort(key=lambda run: run.status == "queued")
     late = sorted([*slow_runs(live, recent, now), *late_schedules(schedules, now)], key=lambda item: item.since)
     upcoming = sorted((view for view in schedules if view.next_at), key=lambda view: view.next_at or 0)
+    is_interrupted = any(run.is_interrupted for run in live)
     return Overview(
-        failing=failing[:MAX_ROWS],
-        failing_count=len(failing),
+        failing=[_failing_flow(runs) for runs in failures.flows[:MAX_ROWS]],
+        failing_count=len(failures.flows),
         running=[run_row(run) for run in running[:MAX_ROWS]],
         running_count=len(running),
         late=late[:MAX_ROWS],
@@ -80,6 +156,16 @@ async def get_overview(reader: RunReader) -> Overview:
         upcoming=upcoming[:MAX_ROWS],
         recent=[run_row(run) for run in recent[:MAX_ROWS]],
         statuses=dict(Counter(run.condition for run in recent)),
+        is_failing_estimated=failures.is_estimate,
+        parked=[run_row(run) for run in parked[:MAX_ROWS]],
+        parked_count=len(parked),
+        broken_triggers=broken[:MAX_ROWS],
+        broken_triggers_count=len(broken),
+        no_worker=unserved[:MAX_ROWS],
+        no_worker_count=len(unserved),
+        needs_input=needs_input[:MAX_ROWS],
+        needs_input_count=len(needs_input),
+        is_clear=not any((failures.flows, failures.is_estimate, parked, broken, waiting, is_interrupted, late)),
     )
 
 

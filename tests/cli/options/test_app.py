@@ -18,6 +18,7 @@ CONTRACT = """
     run check fmt schema graph export explain diff new resume retry resolve upgrade replay runs show logs events
     artifacts signal approve reject pause unpause cancel schedule backfill serve member snapshot backup restore doctor
     sim test ui top resources inbox cache nodes deploy flows token audit keys quota request state stream choose-keys
+    dismiss
     worker
 """
 

@@ -48,6 +48,7 @@ class RunDetail:
         awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
         is_parked: True if its code cannot replay or continue it. `status` is then usually `waiting`.
         is_async: True if its flow is an async function, and False if it is a DAG.
+        dismissed: If its failure was dismissed, the user and their note. Otherwise "".
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
     """
@@ -85,6 +86,7 @@ class RunDetail:
     alias: str
     starter: str
     awaited_run: str
+    dismissed: str
     is_parked: bool
     is_async: bool
     version: int | None = None

@@ -63,6 +63,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         alias=view.alias,
         starter=view.starter,
         awaited_run=view.awaited_run,
+        dismissed=view.dismissed,
         is_parked=view.is_parked,
         is_async=is_async(view.plan.root),
     )

@@ -1,0 +1,107 @@
+"""The rule for failing runs, their dismissal, and the other problems that the overview lists."""
+
+import pytest
+
+from graft.api.run_query import FIELDS
+from graft.api.starts import Start
+from graft.engine.commands import DismissRun, needed_version
+from graft.service.maintenance import indexer
+from graft.service.queries import run_index
+from tests.support.waiting import until
+from tests.support.web_api import as_user, open_api
+
+VALUE = "nodes.a.value = 1\n"
+FAILS = "nodes.a.fail = 'no'\n"
+CUSTOMER = "params = { customer = { type = 'int' } }\n"
+
+
+async def bill(api, customer, run_id, *, fails=False, name="invoice", alias=""):
+    plan = api.compile(CUSTOMER + (FAILS if fails else VALUE), name).plan
+    await api.service.start_run(Start(plan, {"customer": customer}, api.base, run_id, alias=alias))
+    await api.engine.wait(run_id)
+
+
+async def failing(api):
+    """Return the failing runs, after checking that the overview and the run list agree."""
+    overview = await api.read("/overview")
+    listed = [run["run_id"] for run in (await api.read("/runs", where="failing", hooks=True))["items"]]
+    assert sorted(run["run_id"] for flow in overview["failing"] for run in flow["runs"]) == sorted(listed)
+    assert overview["is_clear"] == (not listed)
+    return listed
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+async def test_only_the_same_work_supersedes_a_failure(api, monkeypatch, tmp_path, is_indexed):
+    monkeypatch.setattr("graft.web.routes.overview.SCANNED_RUNS", 2)
+    monkeypatch.setattr(run_index, "PAGE_SIZE", 2)
+    if is_indexed:
+        monkeypatch.setattr(indexer, "MIN_RUNS", 0)
+    await bill(api, 1, "earlier")
+    for customer in (1, 2, 3):
+        await bill(api, customer, f"failed{customer}", fails=True)
+    await bill(api, 2, "redone")
+    await bill(api, 3, "other-alias", alias="three")
+    await bill(api, 1, "other-flow", name="refund")
+    for customer in (4, 5, 6):
+        await bill(api, customer, f"paid{customer}")
+    if is_indexed:
+        await api.engine.candidates._update(tmp_path)
+        await until(lambda: api.engine.candidates.is_complete)
+    assert await failing(api) == ["failed3", "failed1"]
+    assert len((await api.read("/runs", where="not failing"))["items"]) == 8
+
+
+async def test_a_flood_of_failures_does_not_hide_another_flow(api, monkeypatch):
+    for module in ("graft.app.analysis.health", "graft.web.routes.overview"):
+        monkeypatch.setattr(f"{module}.MAX_COUNTED_FAILURES", 2)
+    monkeypatch.setattr("graft.app.analysis.health.FAILURE_PAGE_SIZE", 3)
+    await bill(api, 0, "old", fails=True, name="refund")
+    for customer in range(7):
+        await bill(api, customer, f"r{customer}", fails=True)
+    flows = (await api.read("/overview"))["failing"]
+    assert [(flow["name"], flow["failures"], flow["has_more"]) for flow in flows] == [
+        ("invoice", 2, True),
+        ("refund", 1, False),
+    ]
+
+
+async def test_a_dismissal_is_durable_and_ends_with_a_retry(tmp_path):
+    async with open_api(tmp_path) as api:
+        for customer in (1, 2):
+            await bill(api, customer, f"r{customer}", fails=True)
+        await bill(api, 3, "paid")
+        assert (await api.post("/runs/r1/dismiss", json={}, headers=as_user("eve", "viewer"))).status_code == 403
+        await api.post("/runs/r1/dismiss", json={"reason": "refunded"}, headers=as_user("ann", "author"))
+        assert any("dismiss" in record.text for record in api.audit if "ann" in repr(record))
+    async with open_api(tmp_path) as api:
+        assert await failing(api) == ["r2"]
+        result = (await api.post_ok("/bulk/dismiss", run_ids=["r1", "r2", "paid"])).json()
+        assert result["succeeded"] == ["r1", "r2"]
+        assert "has not failed" in str(result["failed"])
+        run = await api.read("/runs/r1")
+        assert (run["status"], run["dismissed"]) == ("failed", "by ann: refunded")
+        assert await failing(api) == []
+
+        await api.post_ok("/runs/r1/retry")
+        await api.engine.wait("r1")
+        assert await failing(api) == ["r1"]
+        assert (await api.read("/runs/r1"))["dismissed"] == ""
+
+
+def test_a_dismissal_needs_cluster_version_13():
+    assert needed_version(DismissRun(1, 1, "by ann")) == 13
+
+
+async def test_a_cancelled_run_is_not_failing(api):
+    await api.run("nodes.a.wait = 'approval'")
+    assert not (await api.read("/overview"))["is_clear"]
+    await api.post_ok("/runs/r/cancel")
+    await api.engine.wait_end("r")
+    assert await failing(api) == []
+
+
+async def test_a_member_without_the_field_gives_an_estimate(api, monkeypatch):
+    await bill(api, 1, "r", fails=True)
+    monkeypatch.delitem(FIELDS, "failing")
+    overview = await api.read("/overview")
+    assert (overview["failing"][0]["run"]["run_id"], overview["is_failing_estimated"]) == ("r", True)
