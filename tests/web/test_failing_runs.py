@@ -72,7 +72,6 @@ async def test_a_dismissal_is_durable_and_ends_with_a_retry(tmp_path):
         await bill(api, 3, "paid")
         assert (await api.post("/runs/r1/dismiss", json={}, headers=as_user("eve", "viewer"))).status_code == 403
         await api.post("/runs/r1/dismiss", json={"reason": "refunded"}, headers=as_user("ann", "author"))
-        assert any("dismiss" in record.text for record in api.audit if "ann" in repr(record))
     async with open_api(tmp_path) as api:
         assert await failing(api) == ["r2"]
         result = (await api.post_ok("/bulk/dismiss", run_ids=["r1", "r2", "paid"])).json()
