@@ -10,6 +10,7 @@ from graft.api.json_records import walk_steps
 from graft.api.operations import DRY_RUN, Resolve, Resume, Upgrade
 from graft.app.analysis.outline import block_of, node_at, plan_path, run_nodes
 from graft.app.analysis.retry_preview import parked_steps
+from graft.app.analysis.run_tree import RunTree
 from graft.app.analysis.upgrade_preview import describe_upgrade
 from graft.app.data_directory import find_step
 from graft.app.runs import find_target, resolve_run_id
@@ -59,13 +60,15 @@ def _answer(had_effect: bool) -> str:
 
 def _check_answer(view: RunView, path: str, had_effect: bool, result: str | None) -> None:
     """Raise the errors that the engine would. An interrupted step passes, since resuming may make it uncertain."""
-    from graft.engine.uncertainty import NOT_UNCERTAIN
+    from graft.engine.uncertainty import IS_FUNCTION, NOT_UNCERTAIN
     from graft.service.resolution import validate_resolution
 
     validate_resolution(node_at(run_nodes(view), path), _answer(had_effect), result or "")
     step = next(scope for scope in walk_steps(view.steps) if scope.path == path)
     if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
         raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
+    if RunTree(view).is_function(step):
+        raise RunConflict(f"run {view.run_id}: {IS_FUNCTION}")
 
 
 def _check_missing_result(view: RunView, path: str) -> str:

@@ -73,7 +73,7 @@ class VersionFiles:
 
 @frozen
 class Target:
-    """The deployed version to which a retry moves a run."""
+    """The deployed version to which a retry or an upgrade moves a run."""
 
     number: int
     content: Deploy
@@ -87,9 +87,14 @@ async def find_target(
 
     Raises RunConflict if there is nothing to retry, and UnknownFlow if there is no such version.
     """
+    check_retry(run, path)
+    return await read_target(reader, run, version, find_stale)
+
+
+async def read_target(reader: RunReader, run: RunView, version: int, find_stale: FindStale) -> Target | None:
+    """Return a version as `find_target` does, whether or not the run has anything to retry."""
     from graft.app.analysis.upgrade_files import StaleSteps
 
-    check_retry(run, path)
     if HOOK_MARK in run.run_id:
         raise RunConflict(f"run {run.run_id} is a hook, which keeps the version of the run that triggered it")
     deployment = await reader.deployment(run.name, version)

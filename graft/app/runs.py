@@ -121,7 +121,7 @@ def check_removable(view: RunView) -> None:
             f"; `graft resume {view.run_id}` continues it" if view.is_interrupted and view.waiting is None else ""
         )
         hint = f"stop it with `graft cancel {view.run_id}`{resume_hint}"
-        raise RunConflict(f"run {view.run_id} is still active: {view.condition}", hint=hint)
+        raise RunConflict(f"run {view.run_id} is still active: {view.label}", hint=hint)
 
 
 def check_cancellable(view: RunView, path: str) -> None:
@@ -167,7 +167,7 @@ async def check_pausable(engine: Service, run_id: str, flags: str) -> None:
         raise RunConflict(f"run {run_id} has already finished: {run.status}")
     if run.paused == INTERRUPTED or not engine.is_remote:
         hint = f"`graft resume {run_id}{flags}` continues it"
-        raise RunConflict(f"no process is running {run_id}: it is {run.condition}", hint=hint)
+        raise RunConflict(f"no process is running {run_id}: it is {run.label}", hint=hint)
 
 
 async def choose_run_to_resume(source: RunReader, name: str | None, notify: Callable[[str], None]) -> str:

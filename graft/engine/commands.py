@@ -710,6 +710,7 @@ class MoveRun(Command):
     run: int
     generation: int = 0
     note: str = ""  # user and note
+    release: str = ""  # the release that was checked; the move is refused if another has become current
 
 
 # Schedules, triggers and hooks

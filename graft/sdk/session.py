@@ -667,7 +667,7 @@ class Session:
         if view.status not in FINAL:
             if seconds is None:  # it was retried in the meantime
                 return await self.result(reply, run_id, seconds, printed, downloads, True)
-            raise TimeoutError(f"run {run_id} is still {view.condition} after {seconds:g} s")
+            raise TimeoutError(f"run {run_id} is still {view.label} after {seconds:g} s")
         if view.signal_warning:
             await reply("notice", f"warning: {view.signal_warning}")
         if view.status != "succeeded":

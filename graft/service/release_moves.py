@@ -7,12 +7,17 @@ run has met a restricted approval.
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.engine.commands import UpgradeRun
 from graft.engine.driver.host import Host
 from graft.engine.records import Run
 from graft.namespaces import namespace_of
 from graft.plan.apps import app_base, release_of, split_app_base
 from graft.service.upgrades import called_plans, check_async_approvals, check_replay, has_restricted_approval
+
+MATCHES_HISTORY: Final = ", which matches its history"
+"""The end of the preview of a move whose replay has succeeded."""
 
 
 def current_base(host: Host, run: Run) -> str:
@@ -52,4 +57,4 @@ async def check_move_replay(host: Host, run: Run, from_step: tuple[int, int] | N
     params = host.view.params(run.no, 0) or b"{}"
     command = UpgradeRun(run.no, run.plan, run.generation, params, (), (), base, "", from_step=from_step)
     await check_replay(host, run, host.values.plan(run.no).plan, command)
-    return f"{move}, which matches its history"
+    return move + MATCHES_HISTORY

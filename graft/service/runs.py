@@ -453,7 +453,8 @@ class Runs(RunReader):
         if was_finished:
             await self.retry(run.id, path, reason, force=force, by=by, roles=roles)
             return
-        command = MoveRun(run.no, generation, format_attribution(by, reason), **host.stamp())
+        _, release = split_app_base(current) or ("", "")
+        command = MoveRun(run.no, generation, format_attribution(by, reason), release, **host.stamp())
         self._raise_if_rejected((await host.submitter.request(command)).refused, run, took_effect=False)
 
     async def check_run(self, run_id: str, plan: Plan | None = None, base: str = "") -> RunCheck:

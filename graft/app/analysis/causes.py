@@ -205,7 +205,9 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("release", f"release {tree.view.release} of {tree.view.app} cannot continue it: {FIX_RELEASE_HINT}")
     elif tree.is_function(step) and not step.reason.startswith(UNPLACEABLE):
         run = tree.view.run_id
-        remedy = f"`graft upgrade {run}` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
+        remedy = (
+            f"`graft upgrade {run} --to FLOW` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
+        )
         yield Cause("person", f"it cannot continue; use {remedy}")
     elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):
         yield Cause("timer", "sleeping" if step.reason == SLEEPING else "waiting between iterations", until=step.due_at)

@@ -61,6 +61,7 @@ class RunExplanation:
             "status": view.condition,
             "reason": view.reason,
             "waiting": view.waiting,
+            "is_parked": view.is_parked,
             "awaited_run": view.awaited_run or None,
             "app": view.app or None,
             "release": view.release or None,
@@ -120,7 +121,7 @@ async def _follow_waits(source: RunReader, waiter_id: str, run_id: str) -> list[
 
 def _state_of_awaited(view: RunView) -> Iterator[Cause]:
     """Yield what an awaited run is doing, or what holds it up."""
-    subject = f"run {view.run_id} {status_phrase(view.condition)}"
+    subject = f"run {view.run_id} {status_phrase(view.label)}"
     tree = RunTree(view)
     # Pending steps, scopes, functions and deadlines only follow the other steps, unless there are none.
     unfinished = [step for step in tree.steps.values() if step.status not in FINAL]
@@ -132,7 +133,7 @@ def _state_of_awaited(view: RunView) -> Iterator[Cause]:
         if step.awaits_run and not view.paused:
             yield Cause("run", f"{subject}: {step.path} waits for run {step.other_run}")
             continue
-        state = f"{subject}: {step.path} {status_phrase(view.condition_of(step))}"
+        state = f"{subject}: {step.path} {status_phrase(view.label_of(step))}"
         if step.status == "waiting":
             state += f" ({step.reason})"
         cause = next(iter(find_causes(tree, step)), None)

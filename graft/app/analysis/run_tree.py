@@ -12,10 +12,9 @@ from graft.api.json_records import walk_steps
 from graft.app.analysis.inspection.nurseries import Nursery, nest
 from graft.app.analysis.outline import layer_depth, plan_path, run_calls, run_nodes, walk, walk_call
 from graft.app.analysis.retry_preview import undone_steps
-from graft.plan.apps import REPLAY
 from graft.plan.calls import is_function
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import BAD, GAVE_UP
+from graft.statuses import BAD
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView
@@ -75,9 +74,7 @@ class RunTree:
 
     def awaits_release(self, step: StepView) -> bool:
         """Return whether the step is parked because the release of its app cannot continue it."""
-        if not self.view.app or step.status != "waiting" or not step.reason.startswith(GAVE_UP):
-            return False
-        return step.error is not None and (step.error.type == REPLAY or self.is_function(step))
+        return bool(self.view.app) and step.parks_run
 
     def is_final(self, step: StepView) -> bool:
         """Return whether the step is a `finally` node."""

@@ -20,7 +20,7 @@ from graft.cli.render.terminal import out
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.quantities import render_amount
 from graft.safe_text import plain_text
-from graft.statuses import FINAL, MANUAL, PEER
+from graft.statuses import FINAL, MANUAL, PARKED, PEER
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView
@@ -98,6 +98,8 @@ def run_section(title: str, runs: Sequence[RunSummary], now: int, *, unicode: bo
 
 
 def inbox_label(item: InboxItem) -> str:
+    if item.kind == "parked" and item.parks_run:
+        return PARKED
     return "signal may be lost" if item.lost_signal else INBOX_KINDS.get(item.kind, item.kind)
 
 
@@ -159,8 +161,8 @@ def waiting_text(summary: RunSummary, reasons: str) -> str:
 
 def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reasons: str = "") -> list[Span]:
     waits_for = waiting_text(summary, reasons) or (summary.reason if summary.status == "queued" else "")
-    status = styles.display_status(summary.condition)
-    label = formatting.status_label(summary.condition) + (f", {summary.tolerated} failed" if summary.tolerated else "")
+    status = styles.display_status(summary.label)
+    label = formatting.status_label(summary.label) + (f", {summary.tolerated} failed" if summary.tolerated else "")
     return [
         (summary.run_id, ""),
         (summary.name, ""),

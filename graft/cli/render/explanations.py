@@ -30,7 +30,7 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
     yield [
         (view.run_id, "bold"),
         (" ", ""),
-        (formatting.status_phrase(view.condition), styles.style(styles.display_status(view.condition))),
+        (formatting.status_phrase(view.label), styles.style(styles.display_status(view.label))),
     ]
     is_redundant = view.paused == MANUAL or view.waiting is not None  # the lines below already say so
     held = view.paused and not is_redundant and f"paused: {view.paused}"
@@ -40,7 +40,7 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
 
 
 def _state(view: RunView, step: StepView, link: str = " ", *, with_output: bool = True) -> list[Span]:
-    reason, condition = failure_reason(step, with_output=with_output), view.condition_of(step)
+    reason, condition = failure_reason(step, with_output=with_output), view.label_of(step)
     return [
         (step.path, "bold"),
         (link, ""),

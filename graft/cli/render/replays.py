@@ -61,7 +61,7 @@ def describe_outcome(view: RunView) -> str:
     """Describe a run's outcome, as in `succeeded after 2.1s`."""
     took = "" if view.ended_at is None else f" after {formatting.duration(view.took_ms(view.ended_at))}"
     reason = view.reason or view.waiting
-    return f"{formatting.status_label(view.condition)}{took}{f': {display_reason(reason)}' if reason else ''}"
+    return f"{formatting.status_label(view.label)}{took}{f': {display_reason(reason)}' if reason else ''}"
 
 
 def difference_lines(differences: Sequence[Difference]) -> Iterator[list[Span]]:

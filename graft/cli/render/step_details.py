@@ -93,7 +93,7 @@ def step_lines(detail: StepDetails, *, flags: str, unicode: bool) -> Iterator[li
 
 
 def _head(view: RunView, step: StepView, *, unicode: bool) -> Iterator[list[Span]]:
-    condition = view.condition_of(step)
+    condition = view.label_of(step)
     appearance = styles.display_status(condition)
     spans: list[Span] = [
         (styles.symbol(appearance, unicode=unicode) + " ", styles.style(appearance)),

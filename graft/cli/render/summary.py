@@ -182,11 +182,11 @@ def _print_tail(error: ErrorRecord, tail: list[str], bar: str, columns: int | No
 
 def headline(view: RunSummary, *, unicode: bool) -> list[Span]:
     """Render a run's status line."""
-    appearance = styles.display_status(view.condition)
+    appearance = styles.display_status(view.label)
     spans: list[Span] = [
         (styles.symbol(appearance, unicode=unicode) + " ", styles.style(appearance)),
         (view.name, "bold"),
-        (f" {formatting.status_label(view.condition)}", styles.style(appearance)),
+        (f" {formatting.status_label(view.label)}", styles.style(appearance)),
     ]
     if view.ended_at is not None:
         spans.append((f" in {formatting.duration(view.took_ms(view.ended_at))}", ""))
@@ -255,12 +255,12 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             return [*commands, (f"graft status{flags}", "show the app's releases and workers")]
         if undo := next((step.path for step in waiting if undone_path(step.path) is not None), None):
             commands.append((f"graft resolve {quote(f'{run}/{undo}')} --did{flags}", "if you undid it yourself"))
+        if view.is_parked or any(map(_has_diverged, waiting)):  # Older members do not report `is_parked`.
+            return [*commands, *parked_commands(run, flags)]
         if blocking_reason(view):
             return [*commands, (f"graft resume {run}{flags}", "keep waiting")]
         if parked_steps(view):
             commands.append((f"graft retry {run}{flags}", "retry the parked steps"))
-        if any(map(_has_diverged, waiting)):
-            commands.append((f"graft upgrade {run} --to FLOW{flags}", "continue with code that matches its history"))
         if not waiting or any(step not in stranded and not step.reason.startswith(ANSWERS) for step in waiting):
             commands.append((f"graft resume {run}{flags}", "keep waiting"))
         if stranded:
@@ -269,6 +269,16 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
     if any(node.artifacts for node in run_nodes(view).values()):
         return [(f"graft artifacts {run}{flags}", "list its artifacts")]
     return []
+
+
+def parked_commands(run_id: str, flags: str) -> list[tuple[str, str]]:
+    """Return the commands that can help a parked run outside an app, as (command, description) pairs."""
+    run = quote(run_id)
+    return [
+        (f"graft upgrade {run} --to FLOW{flags}", "continue with code that matches its history"),
+        (f"graft retry {run}{flags}", "replay the same code, once what it reads is restored"),
+        (f"graft cancel {run}{flags}", "give it up, and run its undos"),
+    ]
 
 
 def _app_advice(view: RunView) -> list[str]:

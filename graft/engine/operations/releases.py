@@ -51,8 +51,10 @@ def move_on_request(s: State, command: MoveRun) -> str | None:
         return "the run has ended"
     if command.generation not in (0, run.generation):
         return "the run has another generation"
-    if release_of(run.name, run.base) is None:
+    if (own := release_of(run.name, run.base)) is None:
         return "it is not a run of an app"
+    if command.release and command.release != s.apps[own.app].current:
+        return f"release {command.release} is no longer the current one"
     move_to_current(s, run, command.note)
     return None
 

@@ -39,6 +39,7 @@ from graft.app.analysis.inspection.runs import run_detail, run_graph
 from graft.app.analysis.inspection.steps import read_items, read_step
 from graft.app.analysis.inspection.timeline import read_explanation, read_timeline
 from graft.app.analysis.inspection.tree import read_shape
+from graft.app.live_upgrades import is_upgradable
 from graft.app.run_versions import read_versions
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
@@ -70,7 +71,10 @@ async def get_run(reader: RunReader, run_id: str) -> RunDetail:
 
 async def _read_detail(reader: RunReader, outline: RunOutline) -> RunDetail:
     versions = await read_versions(reader, outline.view)
-    return evolve(run_detail(outline, now_ms()), version=versions.own, current_version=versions.current)
+    detail = evolve(run_detail(outline, now_ms()), version=versions.own, current_version=versions.current)
+    if is_upgradable(outline.view) and (versions.can_upgrade or versions.new_release):
+        return evolve(detail, operations=(*detail.operations, "upgrade"))
+    return detail
 
 
 async def get_graph(call: Call, reader: RunReader, run_id: str, path: StepPath = "", at: At | None = None) -> RunGraph:

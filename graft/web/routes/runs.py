@@ -7,7 +7,7 @@ import time
 from functools import partial
 from typing import Annotated
 
-from attrs import asdict, frozen
+from attrs import asdict, evolve, frozen
 from msgspec import Meta
 
 from graft.api.protocol import RunReader, Service
@@ -58,6 +58,7 @@ async def list_runs(
     search: Annotated[str, Meta(max_length=MAX_FILTER_CHARS, description="Words that must occur in the run.")] = "",
     prefix: Annotated[str, Meta(description="A prefix of the run id.")] = "",
     live: Annotated[bool, Meta(description="Match only unfinished runs.")] = False,
+    parked: Annotated[bool | None, Meta(description="Match only parked runs, or if false only the others.")] = None,
     hooks: Annotated[bool, Meta(description="Include hook runs.")] = False,
     since: Timestamp | None = None,
     until: Timestamp | None = None,
@@ -71,14 +72,25 @@ async def list_runs(
         if status is not None:
             condition = combine_filters(parse_filter(f"status == '{status}'"), condition)
             live = live or status not in FINAL
+        if parked:
+            condition = combine_filters(parse_filter("parked"), condition)
+            live = True
         query = RunQuery(prefix, name, hooks, condition, search.strip(), live, with_params=True)
         if sort != "newest":
-            return await _sorted_page(reader, query, sort, limit, cursor)
-        page = await reader.find_page(query, limit, decode_cursor(cursor, Annotated[int, Meta(ge=1, le=1 << 62)]))
+            runs = await _sorted_page(reader, query, sort, limit, cursor)
+        else:
+            page = await reader.find_page(query, limit, decode_cursor(cursor, Annotated[int, Meta(ge=1, le=1 << 62)]))
+            runs = RunList(_rows(page), encode_cursor(page.below))
     except UsageError as error:  # its message names the option of `graft runs`
+        if parked and "unknown name `parked`" in error.message:
+            raise UsageError(
+                "the member is too old to find parked runs", hint="they are among the waiting ones"
+            ) from None
         message = error.message.replace("--where", "where", 1).replace("--search", "search", 1)
         raise UsageError(message, hint=error.hint) from None
-    return RunList(_rows(page), encode_cursor(page.below))
+    if parked is False:  # This is not part of the query, which older members would reject.
+        return evolve(runs, items=[run for run in runs.items if not run.is_parked])
+    return runs
 
 
 async def _sorted_page(reader: RunReader, query: RunQuery, order: RunOrder, limit: int, cursor: str) -> RunList:

@@ -48,6 +48,7 @@ class BackfillTime:
     at: int
     run_id: str
     status: str | None
+    is_parked: bool = False
 
 
 @frozen
@@ -110,7 +111,8 @@ async def preview_backfill(reader: RunReader, name: str, start: Bound, end: Boun
     for at in await _times(reader, name, start, end):
         run_id = scheduled_run_id(name, at)
         try:
-            items.append(BackfillTime(at, run_id, (await reader.summary(run_id)).condition))
+            run = await reader.summary(run_id)
+            items.append(BackfillTime(at, run_id, run.condition, run.is_parked))
         except UnknownRun:
             items.append(BackfillTime(at, run_id, None))
     return BackfillPreview(items)

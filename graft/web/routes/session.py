@@ -43,7 +43,7 @@ class Session:
     """The caller. With a session cookie, requests other than GET must send `csrf_token` in `X-CSRF-Token`.
 
     Attributes:
-        namespace: The namespace of this request, to which `can_write` applies.
+        namespace: The namespace of this request, to which `can_write` and `is_operator` apply.
         namespaces: The namespaces that the caller can switch to.
     """
 
@@ -52,6 +52,7 @@ class Session:
     roles: tuple[str, ...]
     csrf_token: str
     can_write: bool
+    is_operator: bool
     can_sign_out: bool
     login: LoginOptions
     namespace: str
@@ -75,6 +76,7 @@ async def get_session(call: Call) -> Session:  # noqa: ASYNC124 - every handler 
         roles=tuple(sorted(roles)),
         csrf_token=identity.csrf_token,
         can_write=may_call("Workflows/Act", roles, call.caller.namespace),
+        is_operator="operator" in call.caller.service_roles,
         can_sign_out=bool(identity.session),
         login=LoginOptions(oidc=bool(member and member.provider), token=bool(member)),
         namespace=call.caller.namespace,

@@ -22,7 +22,14 @@ MAX_ROWS: Final = 300
 
 def _duration(run: RunSummary, now: int) -> RunDuration:
     return RunDuration(
-        run.run_id, run.condition, run.started_at, run.took_ms(now), run.schedule, run.scheduled_for, run.tolerated
+        run.run_id,
+        run.condition,
+        run.started_at,
+        run.took_ms(now),
+        run.schedule,
+        run.scheduled_for,
+        run.tolerated,
+        run.is_parked,
     )
 
 
@@ -57,7 +64,8 @@ def _cells(tree: OutlineTree, now: int) -> Iterator[tuple[str, GridCell]]:
     for step, _ in tree.walk():
         if undone_path(step.path) is None:
             took = tree.view.step_ms(step, now)
-            yield step.path, GridCell(tree.view.condition_of(step), took, step.attempt, tree.counts.get(step.path, {}))
+            counts = tree.counts.get(step.path, {})
+            yield step.path, GridCell(tree.view.condition_of(step), took, step.attempt, counts, step.parks_run)
 
 
 def _row_order(columns: Sequence[Iterable[str]]) -> list[str]:

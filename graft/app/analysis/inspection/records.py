@@ -12,7 +12,7 @@ from graft.app.analysis.causes import Cause
 from graft.app.analysis.step_details import AttemptView
 from graft.plan import ErrorRecord
 
-OperationName = Literal["cancel", "pause", "unpause", "resume", "retry"]
+OperationName = Literal["cancel", "pause", "unpause", "resume", "retry", "upgrade"]
 
 
 @frozen
@@ -22,6 +22,7 @@ class RunLink:
     run_id: str
     name: str
     status: str
+    is_parked: bool
 
 
 @frozen
@@ -260,6 +261,7 @@ class StepCauses:
     status: str
     reason: str
     causes: tuple[Cause, ...]
+    parks_run: bool
 
 
 @frozen
@@ -357,6 +359,7 @@ class GridCell:
     took_ms: int | None
     attempt: int
     counts: dict[str, int]
+    parks_run: bool
 
 
 @frozen
@@ -381,6 +384,7 @@ class RunDuration:
     schedule: str
     scheduled_for: int | None
     tolerated: int
+    is_parked: bool
 
 
 @frozen

@@ -124,7 +124,7 @@ async def read_explanation(reader: RunReader, run_id: str, now: int) -> Explanat
     listed, notable = list(explanation.causes), await _notable_items(reader, tree)
     listed += ((item, ()) for items in notable.values() for item in items if item.status in BAD)
     steps = (
-        StepCauses(step.path, tree.view.condition_of(step), failure_reason(step), tuple(causes))
+        StepCauses(step.path, tree.view.condition_of(step), failure_reason(step), tuple(causes), step.parks_run)
         for step, causes in listed
     )
     return Explanation(explanation.took_ms, explanation.elapsed_ms, tuple(spent), tuple(steps), _links(explanation))

@@ -18,6 +18,7 @@ from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render.activity import inbox_label, inbox_subject
 from graft.cli.render.styles import Span, print_lines
+from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
@@ -79,6 +80,9 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
     elif item.kind in APP_KINDS:
         yield [(f"  graft status{flags}", ""), ("    shows the app's releases and workers", "dim")]
+    elif item.parks_run:
+        for suggestion, purpose in parked_commands(item.run_id, flags):
+            yield [(f"  {suggestion}", ""), (f"    {purpose}", "dim")]
     elif item.kind == "store_full":
         yield [(f"  graft status{flags}", "")]
         if not location.is_remote:  # only a server resumes the runs that an earlier process paused

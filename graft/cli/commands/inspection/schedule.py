@@ -337,7 +337,7 @@ def backfill(
         if plan_only:
             for time in times:
                 run_id, existing = await backfill.find(time)
-                out(f"{run_id}  {existing.condition if existing else 'to run'}")
+                out(f"{run_id}  {existing.label if existing else 'to run'}")
             return exit_codes.SUCCEEDED
         if isinstance(compiled, Deploy):
             base = Path(compiled.base)
@@ -353,6 +353,6 @@ def backfill(
 
 def _print_run(flags: str, run: RunSummary, existed: bool) -> None:
     if run.status not in FINAL:
-        note(f"{run.run_id}  {run.condition}; see `graft show {run.run_id}{flags}`")
+        note(f"{run.run_id}  {run.label}; see `graft show {run.run_id}{flags}`")
         return
     note(f"{run.run_id}  {formatting.status_label(run.status)}" + (", already existed" if existed else ""))

@@ -13,6 +13,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   approval: ["Approval", "active", UserCheck],
   doubt: ["Uncertain outcome", "warning", CircleHelp],
   parked: ["Out of retries", "danger", OctagonAlert],
+  function: ["Parked", "danger", OctagonAlert],
   signal: ["Signal", "neutral", Radio],
   paused: ["Paused run", "warning", Pause],
   quarantined: ["Internal error", "danger", OctagonAlert],
@@ -25,14 +26,16 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
 };
 
 function Entry({ item }: { item: Item }) {
-  const [label, tone, Icon] = KINDS[item.kind] ?? [item.kind, "neutral", CircleHelp];
+  const isParkedFunction = item.kind === "parked" && item.parks_run;
+  const [label, tone, Icon] = KINDS[isParkedFunction ? "function" : item.kind] ?? [item.kind, "neutral", CircleHelp];
+  const ask = isParkedFunction ? item.ask.replace(/^gave up: /, "") : item.ask;
   const subject = subjectOf(item);
   return (
     <li className="inbox-entry" data-row data-tone={tone}>
       <Icon />
       <div>
         <strong className="inbox-ask">
-          <Linked text={item.ask || item.path} />
+          <Linked text={ask || item.path} />
         </strong>
         <div className="inbox-meta row wrap muted small">
           <span className="toned">{label}</span>

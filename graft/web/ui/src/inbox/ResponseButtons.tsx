@@ -1,14 +1,17 @@
 import { Check, RotateCw, X } from "lucide-react";
 import { useState } from "react";
+import { Link, useLocation } from "react-router";
 import type { Schemas } from "../api/client";
 import { useCanWrite } from "../api/session";
 import { Button, CopyButton } from "../components";
 import { RetryDialog } from "../run/actions/RetryDialog";
 import { ApproveDialog, RejectDialog, ResolveDialog } from "./ResponseDialogs";
+import { subjectOf } from "./subject";
 
-/** The ways to respond to a waiting step. */
+/** The ways to respond to a waiting step. The remedies for a parked run are in the header of its page. */
 export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; small?: boolean }) {
   const [open, setOpen] = useState<"approve" | "reject" | "resolve" | "retry">();
+  const isOnRunPage = useLocation().pathname.startsWith("/run/");
   if (!useCanWrite()) return null;
   const opens = (dialog: typeof open) => ({ small, onClick: () => setOpen(dialog) });
   const onClose = () => setOpen(undefined);
@@ -29,7 +32,12 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           Resolve
         </Button>
       )}
-      {item.kind === "parked" && (
+      {item.kind === "parked" && item.parks_run && !isOnRunPage && (
+        <Link className="button" to={subjectOf(item).url}>
+          Open run
+        </Link>
+      )}
+      {item.kind === "parked" && !item.parks_run && (
         <>
           <Button {...opens("resolve")}>Resolve</Button>
           <Button icon={RotateCw} variant="primary" {...opens("retry")}>

@@ -1,7 +1,7 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, unwrap } from "../api/client";
-import { Notice } from "../components";
+import { Message, Notice } from "../components";
 import { InboxEntries } from "../inbox/InboxEntries";
 import { formatCount } from "../lib/format";
 import { ErrorSummary } from "./Errors";
@@ -19,7 +19,7 @@ export function useRunInbox(run: Run) {
   const enabled = !run.ended_at;
   // A busy run changes constantly, so the inbox follows its events only while something is known to wait.
   // Polling finds waits inside map items, which `counts` omits.
-  const isWaiting = !!(run.waiting || run.counts.waiting || run.counts.uncertain || run.status === "paused");
+  const isWaiting = !!(run.waiting || run.is_parked || run.counts.waiting || run.counts.uncertain || run.status === "paused");
   const query = useQuery({
     queryKey: isWaiting ? liveKey(run.run_id, "inbox") : ["run-inbox", run.run_id],
     queryFn: () => unwrap(api.GET("/api/v1/inbox", { params: { query: { run_id: run.run_id } } })),
@@ -31,6 +31,16 @@ export function useRunInbox(run: Run) {
   return (enabled && query.data?.items) || [];
 }
 
+/** Return what continues a parked run. */
+function parkedNotice(run: Run) {
+  if (run.app)
+    return `This run is parked, because release ${run.release} of ${run.app} cannot continue it. Another release continues it automatically: ship a fix, or roll back.`;
+  let remedy = "Deploy a fix, and then upgrade the run.";
+  if (run.operations.includes("upgrade")) remedy = `An operator can upgrade it to v${run.current_version}, if that matches its history.`;
+  else if (run.current_version === null) remedy = `Fix the flow, and use \`graft upgrade ${run.run_id} --to FLOW\`.`;
+  return `This run is parked, because its code cannot continue it. ${remedy} A retry replays the same code, so it helps only if the cause was outside the code.`;
+}
+
 /** What a user should see first: why the run stopped, and what it needs. */
 export function Attention({ run }: { run: Run }) {
   const items = useRunInbox(run);
@@ -40,6 +50,11 @@ export function Attention({ run }: { run: Run }) {
       {run.error && <ErrorSummary error={run.error} line={run.error_line} />}
       {!run.error && run.status === "cancelled" && run.reason && <Notice>{run.reason}</Notice>}
       {notice && <Notice tone="warning">{notice}</Notice>}
+      {run.is_parked && (
+        <Notice tone="warning">
+          <Message text={parkedNotice(run)} />
+        </Notice>
+      )}
       {items.length > 0 && (
         <section className="run-attention card" aria-label="Needs attention">
           <InboxEntries items={items.slice(0, MAX_ENTRIES)} />

@@ -10,6 +10,7 @@ const STATUSES = [
   "unfinished",
   "running",
   "waiting",
+  "parked",
   "queued",
   "paused",
   "interrupted",

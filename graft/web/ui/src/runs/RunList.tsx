@@ -10,7 +10,7 @@ import { useDebounced } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
 import { BulkActions } from "./BulkActions";
 import { Filters } from "./Filters";
-import { type RunFilter, useRuns } from "./queries";
+import { type RunFilter, statusFilter, useRuns } from "./queries";
 import "./runs.css";
 
 type Run = Schemas["ListedRun"];
@@ -162,7 +162,6 @@ export function RunList({ flow }: { flow?: string }) {
   const [params] = useSearchParams();
   const {
     name,
-    status,
     where,
     search = "",
     since,
@@ -172,7 +171,7 @@ export function RunList({ flow }: { flow?: string }) {
     limit,
     hooks,
   } = Object.fromEntries(params) as RunFilter;
-  const byStatus = params.get("status") === "unfinished" ? { live: true } : { status };
+  const byStatus = statusFilter(params.get("status"));
   const query = useRuns(
     { ...byStatus, name: flow ?? name, where, search: useDebounced(search), since, until, sort, cursor, limit, hooks },
     params.get("range") ?? "",

@@ -15,6 +15,14 @@ export const RANGES = new Map([
   ["30d", { label: "Last 30 days", ms: 30 * 24 * HOUR_MS }],
 ]);
 
+/** Return the filter for a choice of status. In the API, a parked run also has one of the other statuses. */
+export function statusFilter(status: string | null): RunFilter {
+  if (!status) return {};
+  if (status === "unfinished") return { live: true };
+  if (status === "parked") return { parked: true };
+  return { status: status as RunFilter["status"], parked: false };
+}
+
 /** Fetch the next page that has runs. A slow search returns empty pages on the way. */
 async function fetchRuns(query: RunFilter, signal: AbortSignal) {
   for (;;) {
@@ -29,7 +37,7 @@ export function useRuns(filter: RunFilter, range = "") {
   const period = RANGES.get(range)?.ms;
   // A search may scan every run, so it is repeated less often.
   const isSearch =
-    filter.where || filter.search || filter.status || filter.since || filter.until || filter.sort || period;
+    filter.where || filter.search || filter.status || filter.parked || filter.since || filter.until || filter.sort || period;
   const refetchInterval = LIVE.refetchInterval * (isSearch ? 5 : 1);
   return useQuery({
     refetchInterval,

@@ -1,4 +1,4 @@
-import { Ban, Pause, Play, Radio, Repeat, RotateCw } from "lucide-react";
+import { ArrowUpCircle, Ban, Pause, Play, Radio, Repeat, RotateCw } from "lucide-react";
 import { useState } from "react";
 import { useCanWrite } from "../../api/session";
 import { Button } from "../../components";
@@ -6,10 +6,12 @@ import { StartDialog } from "../../flows/StartDialog";
 import type { Run } from "../resources";
 import { CancelDialog, PauseDialog, ResumeDialog, SignalDialog } from "./ControlDialogs";
 import { RetryDialog } from "./RetryDialog";
+import { UpgradeDialog, useCanUpgrade } from "./UpgradeDialog";
 
 /** The dialogs outlive their buttons, so that a user sees the error if the run changed in the meantime. */
 export function RunActions({ run }: { run: Run }) {
   const [open, setOpen] = useState<Run["operations"][number] | "signal" | "again">();
+  const canUpgrade = useCanUpgrade(run);
   if (!useCanWrite()) return null;
   const can = new Set(run.operations);
   const dialog = { runId: run.run_id, onClose: () => setOpen(undefined) };
@@ -40,11 +42,17 @@ export function RunActions({ run }: { run: Run }) {
           Run again
         </Button>
       )}
-      {can.has("retry") && (
-        <Button variant="primary" icon={RotateCw} onClick={() => setOpen("retry")}>
+      {can.has("retry") && !(run.is_parked && run.app) && (
+        <Button variant={run.is_parked ? undefined : "primary"} icon={RotateCw} onClick={() => setOpen("retry")}>
           Retry
         </Button>
       )}
+      {canUpgrade && (
+        <Button variant={run.is_parked ? "primary" : undefined} icon={ArrowUpCircle} onClick={() => setOpen("upgrade")}>
+          Upgrade
+        </Button>
+      )}
+      {open === "upgrade" && <UpgradeDialog run={run} onClose={dialog.onClose} />}
       {open === "signal" && <SignalDialog {...dialog} signals={run.signals} />}
       {open === "pause" && <PauseDialog {...dialog} />}
       {open === "cancel" && <CancelDialog {...dialog} />}

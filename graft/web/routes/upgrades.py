@@ -1,0 +1,54 @@
+"""Routes that check and upgrade an unfinished run of an async flow."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from attrs import frozen
+from msgspec import Meta
+
+from graft.api.deployments import MAX_VERSION_NUMBER
+from graft.api.protocol import Service
+from graft.app.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
+from graft.web.routes.operations import ACT
+from graft.web.routing import Route
+from graft.web.version_files import open_version_files
+
+
+@frozen
+class UpgradeCheckRequest:
+    """A request to check a deployed version, or the current one for 0."""
+
+    version: Annotated[int, Meta(ge=0, le=MAX_VERSION_NUMBER)] = 0
+
+
+@frozen
+class UpgradeRequest:
+    """An upgrade to a deployed version. The number is required, so that a later deploy cannot change the target."""
+
+    version: Annotated[int, Meta(ge=1, le=MAX_VERSION_NUMBER)]
+    reason: str = ""
+
+
+async def check_run_upgrade(service: Service, run_id: str, body: UpgradeCheckRequest) -> UpgradeCheck:
+    """Replay an unfinished async run with a deployed version, as `graft upgrade --plan` does. The run is unchanged.
+
+    This executes the flow's code, and needs the same permissions as the upgrade.
+    """
+    async with open_version_files(service) as find_stale:
+        return await check_live_upgrade(service, run_id, body.version, find_stale)
+
+
+async def upgrade_run(service: Service, run_id: str, body: UpgradeRequest) -> None:
+    """Move an unfinished async run to a deployed version, with the checks and permissions of `graft upgrade`.
+
+    For an app's run, the version must be that of the current release.
+    """
+    async with open_version_files(service) as find_stale:
+        await submit_live_upgrade(service, run_id, body.version, body.reason, find_stale)
+
+
+ROUTES = (
+    Route("POST", "/runs/{run_id}/upgrade-check", check_run_upgrade, ACT),
+    Route("POST", "/runs/{run_id}/upgrade", upgrade_run, ACT),
+)

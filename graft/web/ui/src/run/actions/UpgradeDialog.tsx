@@ -1,0 +1,91 @@
+import { useQuery } from "@tanstack/react-query";
+import { Link } from "react-router";
+import { api, type Schemas, unwrap } from "../../api/client";
+import { useSession } from "../../api/session";
+import { ActionDialog, Loading, Message, Notice } from "../../components";
+import { changesUrl } from "../../flows/Versions";
+import { forRun, type Run } from "../resources";
+import "./actions.css";
+import { readReason, ReasonField, useRunRequest } from "./forms";
+import { ONCE } from "./RetryPreview";
+
+type Check = Schemas["UpgradeCheck"];
+
+/** Return whether to offer an upgrade. Outside an app, only an operator may change the code of an async run. */
+export function useCanUpgrade(run: Run) {
+  const session = useSession().data;
+  return run.operations.includes("upgrade") && !!(run.app ? session?.can_write : session?.is_operator);
+}
+
+const targetOf = (check: Check) => (check.release ? `release ${check.release}` : `v${check.version}`);
+
+function Verdict({ check }: { check: Check }) {
+  const target = targetOf(check);
+  if (check.verdict === "replays")
+    return (
+      <Notice tone="success">
+        <strong>The run replays on {target}.</strong> Its finished calls keep their results, and it continues with the
+        new code.
+      </Notice>
+    );
+  const isRefused = check.verdict === "refused";
+  return (
+    <Notice tone={isRefused ? "danger" : "warning"}>
+      <div className="upgrade-verdict stack">
+        <strong>
+          {isRefused
+            ? `The run cannot move to ${target}. Nothing has changed.`
+            : `The run was not checked, and parks if ${target} cannot replay it.`}
+        </strong>
+        {[check.message, check.hint].filter(Boolean).map((text, index) => (
+          <div key={index}>
+            <Message text={text} />
+          </div>
+        ))}
+      </div>
+    </Notice>
+  );
+}
+
+/** Replay a run with the current version of its flow, show the result, and upgrade to the version that was checked. */
+export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void }) {
+  const request = useRunRequest(run.run_id);
+  const {
+    data: check,
+    error,
+    isPending,
+  } = useQuery({
+    ...ONCE,
+    refetchInterval: false,
+    queryKey: ["upgrade-check", run.run_id],
+    queryFn: () => unwrap(api.POST("/api/v1/runs/{run_id}/upgrade-check", { ...forRun(run.run_id), body: {} })),
+  });
+  const own = run.app ? `release ${run.release}` : run.version ? `v${run.version}` : "the code that it started with";
+  return (
+    <ActionDialog
+      title={`Upgrade ${run.run_id}?`}
+      confirm={check ? `Upgrade to ${targetOf(check)}` : "Upgrade"}
+      success="Run upgraded"
+      disabled={!check || check.verdict === "refused"}
+      onClose={onClose}
+      action={(form) => {
+        const body = { version: check!.version, reason: readReason(form) };
+        return unwrap(api.POST("/api/v1/runs/{run_id}/upgrade", { ...request, body }));
+      }}
+    >
+      <p>
+        This run uses {own}. {isPending && "Replaying its history with the current code…"}
+        {check && !run.app && run.version && (
+          <Link className="link" to={changesUrl(run.name, check.version, run.version)}>
+            See what changed in v{check.version}
+          </Link>
+        )}
+      </p>
+      {isPending && <Loading rows={2} />}
+      {error && <Notice tone="danger">{error.message}</Notice>}
+      {check && <Verdict check={check} />}
+      {!!check?.changes?.length && <pre className="upgrade-changes mono small">{check.changes.join("\n")}</pre>}
+      {check && check.verdict !== "refused" && <ReasonField />}
+    </ActionDialog>
+  );
+}
