@@ -96,6 +96,8 @@ async def test_a_parked_run_is_listed_counted_and_logged_until_the_fix(shop, cap
         assert "release A" in text, command
         assert "ship a fix or roll back" in text
         assert "graft resolve" not in text
+    assert "order parked" in await shop.graft("show", "r")
+    assert [run["run_id"] for run in (await shop.api.read("/runs", parked=True))["items"]] == ["r"]
     assert "release A of shop has parked 1 run" in await shop.graft("status")
     assert [item.kind for item in await shop.client.inbox()] == ["unreplayable"]
     assert shop.sample()[metrics.PARKED_RUNS] == {ORDER: 1}

@@ -206,6 +206,14 @@ def test_a_failure_of_the_previous_release_does_not_park_a_moved_run():
     assert shop.running() == [("first", "B")]
 
 
+def test_a_move_is_refused_if_the_release_that_was_checked_is_no_longer_current():
+    shop = started()
+    shop.connect("B")
+    shop.connect("C")
+    assert shop.apply(MoveRun(1, release="B", **shop.stamp())).refused == "release B is no longer the current one"
+    assert shop.apply(MoveRun(1, release="C", **shop.stamp())).refused is None
+
+
 def test_a_hook_that_its_callers_release_cannot_run_is_tried_on_the_current_one():
     shop = started(evolve(flow(task("first")), hooks=(task("success"),)))
     shop.connect("B")

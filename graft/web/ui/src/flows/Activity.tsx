@@ -2,7 +2,7 @@ import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
-import { Async, Card, Stats, Time, toneOf } from "../components";
+import { Async, Card, Stats, Time, shownStatus, toneOf } from "../components";
 import { formatDuration, formatTime, plural } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
@@ -36,7 +36,7 @@ function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
             title={describeRun(run)}
             style={{ left: `${x}%`, top: `${y}%` }}
           >
-            <span className="dot" data-tone={toneOf(run.status)} />
+            <span className="dot" data-tone={toneOf(shownStatus(run))} />
           </Link>
         ))}
       </div>

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, type Schemas, unwrap } from "../api/client";
-import { ActionDialog, Badge, Field, Loading, Notice, StatusBadge, Table, toast } from "../components";
+import { ActionDialog, Badge, Field, Loading, Notice, shownStatus, StatusBadge, Table, toast } from "../components";
 import { plural } from "../lib/format";
 
 function Preview({ items }: Schemas["BackfillPreview"]) {
@@ -17,7 +17,12 @@ function Preview({ items }: Schemas["BackfillPreview"]) {
           {
             title: "Status",
             className: "end",
-            cell: ({ status }) => (status ? <StatusBadge status={status} /> : <Badge tone="active">Will run</Badge>),
+            cell: ({ status, is_parked }) =>
+              status ? (
+                <StatusBadge status={shownStatus({ status, is_parked })} />
+              ) : (
+                <Badge tone="active">Will run</Badge>
+              ),
           },
         ]}
       />

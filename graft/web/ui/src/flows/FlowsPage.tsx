@@ -10,6 +10,7 @@ import {
   Empty,
   Page,
   SearchBox,
+  shownStatus,
   StatusIcon,
   Table,
   Time,
@@ -48,7 +49,7 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
             to={runUrl(run.run_id)}
             tabIndex={-1}
             title={describeRun(run)}
-            data-tone={toneOf(run.status)}
+            data-tone={toneOf(shownStatus(run))}
             data-has-failures={run.tolerated > 0}
           />
         ))}
@@ -60,7 +61,7 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
     cell: ({ recent_runs: [run] }) =>
       run ? (
         <Link className="row" to={runUrl(run.run_id)}>
-          <StatusIcon status={run.status} />
+          <StatusIcon status={shownStatus(run)} />
           <Time at={run.started_at} />
         </Link>
       ) : (

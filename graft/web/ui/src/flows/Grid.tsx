@@ -4,7 +4,7 @@ import type { KeyboardEvent } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
-import { Async, Card, Empty, Notice, toneOf } from "../components";
+import { Async, Card, Empty, Notice, shownStatus, toneOf } from "../components";
 import { formatDuration, formatTime, humanize, plural } from "../lib/format";
 import { useQueryParam } from "../lib/search";
 import { runUrl, stepUrl } from "../lib/urls";
@@ -23,7 +23,7 @@ const MOVES: Record<string, [number, number]> = {
 
 export function describeRun(run: Run): string {
   const details = [
-    humanize(run.status),
+    humanize(shownStatus(run)),
     run.tolerated && plural(run.tolerated, "tolerated failure"),
     formatDuration(run.took_ms),
     run.scheduled_for ? `scheduled for ${formatTime(run.scheduled_for)}` : formatTime(run.started_at),
@@ -64,7 +64,7 @@ function moveFocus(event: KeyboardEvent<HTMLTableElement>) {
 
 function Cell({ runId, path, cell }: { runId: string; path: string; cell: Schemas["GridCell"] }) {
   const details = [
-    humanize(cell.status),
+    humanize(shownStatus(cell)),
     cell.took_ms !== null && formatDuration(cell.took_ms),
     cell.attempt > 1 && `attempt ${cell.attempt}`,
     ...Object.entries(cell.counts).map(([status, count]) => `${count} ${status}`),
@@ -74,7 +74,7 @@ function Cell({ runId, path, cell }: { runId: string; path: string; cell: Schema
       className="grid-cell"
       tabIndex={-1}
       to={stepUrl(runId, path)}
-      data-tone={toneOf(cell.status)}
+      data-tone={toneOf(shownStatus(cell))}
       data-has-failures={!!cell.counts.failed}
       title={`${path} in ${runId}: ${details.filter(Boolean).join(", ")}`}
     />
@@ -102,7 +102,7 @@ function GridTable({ name, grid }: { name: string; grid: Schemas["FlowGrid"] }) 
                   to={runUrl(run.run_id)}
                   tabIndex={index ? -1 : 0}
                   title={describeRun(run)}
-                  data-tone={toneOf(run.status)}
+                  data-tone={toneOf(shownStatus(run))}
                   data-has-failures={run.tolerated > 0}
                 >
                   <span style={{ height: `${(100 * run.took_ms) / longest}%` }} />

@@ -19,7 +19,13 @@ export function useRunInbox(run: Run) {
   const enabled = !run.ended_at;
   // A busy run changes constantly, so the inbox follows its events only while something is known to wait.
   // Polling finds waits inside map items, which `counts` omits.
-  const isWaiting = !!(run.waiting || run.is_parked || run.counts.waiting || run.counts.uncertain || run.status === "paused");
+  const isWaiting = !!(
+    run.waiting ||
+    run.is_parked ||
+    run.counts.waiting ||
+    run.counts.uncertain ||
+    run.status === "paused"
+  );
   const query = useQuery({
     queryKey: isWaiting ? liveKey(run.run_id, "inbox") : ["run-inbox", run.run_id],
     queryFn: () => unwrap(api.GET("/api/v1/inbox", { params: { query: { run_id: run.run_id } } })),
@@ -36,7 +42,8 @@ function parkedNotice(run: Run) {
   if (run.app)
     return `This run is parked, because release ${run.release} of ${run.app} cannot continue it. Another release continues it automatically: ship a fix, or roll back.`;
   let remedy = "Deploy a fix, and then upgrade the run.";
-  if (run.operations.includes("upgrade")) remedy = `An operator can upgrade it to v${run.current_version}, if that matches its history.`;
+  if (run.operations.includes("upgrade"))
+    remedy = `An operator can upgrade it to v${run.current_version}, if that matches its history.`;
   else if (run.current_version === null) remedy = `Fix the flow, and use \`graft upgrade ${run.run_id} --to FLOW\`.`;
   return `This run is parked, because its code cannot continue it. ${remedy} A retry replays the same code, so it helps only if the cause was outside the code.`;
 }

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { api, unwrap } from "../api/client";
-import { Async, Facts, StatusBadge } from "../components";
+import { Async, Facts, shownStatus, StatusBadge } from "../components";
 import { formatTime } from "../lib/format";
 import { runUrl } from "../lib/urls";
 import { Artifacts } from "./Artifacts";
@@ -84,7 +84,7 @@ export function DetailsView({ run }: { run: Run }) {
                     <Link className="grow truncate" to={runUrl(hook.run_id)}>
                       {hook.run_id}
                     </Link>
-                    <StatusBadge status={hook.status} />
+                    <StatusBadge status={shownStatus(hook)} />
                   </li>
                 ))}
               </ul>

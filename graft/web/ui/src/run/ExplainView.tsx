@@ -1,6 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, Message, StatusBadge, toneOf } from "../components";
+import { Async, Message, shownStatus, StatusBadge, toneOf } from "../components";
 import { formatDuration, humanize } from "../lib/format";
 import { Causes, Section, StepLink } from "./parts";
 import { forRun, liveKey, type Run } from "./resources";
@@ -27,13 +27,13 @@ function Report({ explanation }: { explanation: Schemas["Explanation"] }) {
       {steps.length > 0 && (
         <Section title="What happened">
           <ul className="run-list">
-            {steps.map(({ path, status, reason, causes }) => (
+            {steps.map(({ path, status, reason, causes, parks_run }) => (
               <li key={path}>
                 <div className="row">
                   <span className="grow">
                     <StepLink path={path} />
                   </span>
-                  <StatusBadge status={status} />
+                  <StatusBadge status={shownStatus({ status, parks_run })} />
                 </div>
                 {(!causes.length || toneOf(status) === "danger") && <Message text={reason} />}
                 <div className="muted">

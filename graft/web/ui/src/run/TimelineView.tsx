@@ -3,7 +3,7 @@ import { ChartGantt } from "lucide-react";
 import { memo, useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, Empty, Notice, StatusIcon, toneOf, useNow } from "../components";
+import { Async, Empty, Notice, shownStatus, StatusIcon, toneOf, useNow } from "../components";
 import { formatCount, formatDuration, humanize } from "../lib/format";
 import { useRunLocation } from "./location";
 import { FailedItems, StepDuration, sum } from "./parts";
@@ -73,7 +73,7 @@ function Row({
         data-critical={critical_ms > 0}
       >
         <span className="row" style={{ paddingLeft: depth * 14 }} title={step.path}>
-          <StatusIcon status={step.status} />
+          <StatusIcon status={shownStatus(step)} />
           <span className="truncate">
             {step.name} <span className="muted">{step.label}</span>
           </span>
@@ -84,7 +84,7 @@ function Row({
           <span
             className={attempts.some(({ started_at }) => started_at >= start) ? "timeline-gap" : "timeline-bar"}
             data-shape={step.shape}
-            data-tone={toneOf(step.status)}
+            data-tone={toneOf(shownStatus(step))}
             style={extent(timeline, start, step.ended_at)}
           />
           {attempts.map(({ number, outcome, started_at, ended_at }, index) => (

@@ -4,7 +4,7 @@ import { Link, useSearchParams } from "react-router";
 import type { Schemas } from "../api/client";
 import { hasStatus } from "../api/errors";
 import { useCanWrite } from "../api/session";
-import { Async, Badge, Button, Card, Empty, Notice, StatusBadge, Table, Time } from "../components";
+import { Async, Badge, Button, Card, Empty, Notice, shownStatus, StatusBadge, Table, Time } from "../components";
 import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
@@ -88,7 +88,7 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
           title: "Status",
           cell: (run) => (
             <div className="runs-status row">
-              <StatusBadge status={run.status} />
+              <StatusBadge status={shownStatus(run)} />
               {run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>}
             </div>
           ),

@@ -37,7 +37,14 @@ export function useRuns(filter: RunFilter, range = "") {
   const period = RANGES.get(range)?.ms;
   // A search may scan every run, so it is repeated less often.
   const isSearch =
-    filter.where || filter.search || filter.status || filter.parked || filter.since || filter.until || filter.sort || period;
+    filter.where ||
+    filter.search ||
+    filter.status ||
+    filter.parked ||
+    filter.since ||
+    filter.until ||
+    filter.sort ||
+    period;
   const refetchInterval = LIVE.refetchInterval * (isSearch ? 5 : 1);
   return useQuery({
     refetchInterval,

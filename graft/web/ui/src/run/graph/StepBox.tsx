@@ -2,7 +2,7 @@ import { Handle, type Node, type NodeProps, Position } from "@xyflow/react";
 import { ChevronsDownUp, ChevronsUpDown, Undo2 } from "lucide-react";
 import type { ReactNode } from "react";
 import { Link } from "react-router";
-import { Button, StatusIcon, toneOf } from "../../components";
+import { Button, shownStatus, StatusIcon, toneOf } from "../../components";
 import { formatCount, humanize, plural } from "../../lib/format";
 import { AnomalyIcon } from "../Assessment";
 import { useRunLocation } from "../location";
@@ -27,7 +27,7 @@ function caption(step: Step): ReactNode {
   if (hasItems(step) && total) return plural(total, step.shape === "map" ? "item" : "iteration");
   const kind = step.role === "body" ? (KIND_NAMES[step.kind] ?? step.kind) : step.role;
   if (step.status === "waiting" && step.reason.startsWith(AWAITING)) return step.reason.slice(AWAITING.length);
-  const state = step.line || (step.status === "succeeded" ? kind : humanize(step.status));
+  const state = step.line || (step.status === "succeeded" ? kind : humanize(shownStatus(step)));
   return step.attempt > 1 ? `${state} · try ${step.attempt}` : state;
 }
 
@@ -37,7 +37,7 @@ export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxN
   const label = (
     <>
       <span className="row">
-        {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={step.status} />}
+        {step.is_undone ? <Undo2 className="muted" /> : <StatusIcon status={shownStatus(step)} />}
         <strong className="truncate">{step.name}</strong>
         <AnomalyIcon path={step.path} />
       </span>
@@ -52,8 +52,8 @@ export function StepBox({ data: { step, isOpen, onToggle } }: NodeProps<StepBoxN
     <div
       className={isOpen ? "graph-box open" : "graph-box"}
       data-row={step.kind === "nursery" ? undefined : true}
-      data-tone={toneOf(step.status)}
-      data-status={step.status}
+      data-tone={toneOf(shownStatus(step))}
+      data-status={shownStatus(step)}
       data-stacked={hasItems(step)}
     >
       <Handle type="target" position={Position.Left} isConnectable={false} />

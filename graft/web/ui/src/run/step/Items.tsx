@@ -3,7 +3,7 @@ import { SearchX } from "lucide-react";
 import { useState } from "react";
 import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
-import { Async, Empty, StatusIcon } from "../../components";
+import { Async, Empty, shownStatus, StatusIcon } from "../../components";
 import { useDebounced } from "../../lib/search";
 import { formatCount, humanize } from "../../lib/format";
 import { useRunLocation } from "../location";
@@ -16,7 +16,7 @@ function Item({ item }: { item: Step }) {
   return (
     <li data-row>
       <Link className="row" to={href({ step: item.path, scope: item.shape === "scope" ? item.path : scope })}>
-        <StatusIcon status={item.status} />
+        <StatusIcon status={shownStatus(item)} />
         <strong>{item.name}</strong>
         <span className="grow truncate muted" title={item.label}>
           {item.label}

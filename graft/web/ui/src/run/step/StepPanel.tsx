@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
 import { LIVE } from "../../api/queries";
-import { Async, Badge, Button, StatusBadge, Tabs } from "../../components";
+import { Async, Badge, Button, shownStatus, StatusBadge, Tabs } from "../../components";
 import { useKeys } from "../../lib/keyboard";
 import { StepActions } from "../actions/StepActions";
 import { lineage, useRunLocation } from "../location";
@@ -18,7 +18,7 @@ function StatusRow({ run, step }: { run: Run; step: Step }) {
   const { at, scope, href } = useRunLocation();
   return (
     <div className="step-status row wrap">
-      <StatusBadge status={step.status} />
+      <StatusBadge status={shownStatus(step)} />
       {step.is_undone && <Badge>Undone</Badge>}
       <span className="grow muted">
         <StepDuration step={step} />
