@@ -292,7 +292,7 @@ class Run(Generic[R]):
         return complete(self._run.result(timeout))
 
     def status(self) -> str:
-        """Return the status that `graft runs` shows, such as `running`, `waiting`, `interrupted` or `succeeded`."""
+        """Return the status as in `graft runs --json`, such as `running`, `waiting`, `interrupted` or `succeeded`."""
         return complete(self._run.status())
 
     def events(self, *, follow: bool = False) -> Iterator[EventView]:

@@ -7,6 +7,8 @@ import trio
 
 import graft
 from graft.api.operations import Retry, Upgrade
+from graft.app.detached_client import open_detached
+from graft.app.live_upgrades import check_live_upgrade, submit_live_upgrade
 from graft.app.retries import find_target, preview_on_version
 from graft.cli import main
 from graft.cli.read_session import stored_runs
@@ -109,6 +111,32 @@ def test_a_preview_says_if_no_worker_could_replay_the_run(data, command):
     with make_app(data, "v2"):
         pass
     assert "it was not replayed, because no worker" in command("upgrade", "jam", "--plan").err
+
+
+@pytest.mark.release
+def test_the_web_upgrade_moves_a_run_only_to_the_release_that_it_checked(data):
+    def call(function, *arguments):
+        async def connected():
+            async with open_detached(old.location, print) as service:
+                return await function(service, *arguments, None)
+
+        return trio.run(connected)
+
+    with make_app(data, "v1") as old:
+        for item in ("tea", "jam"):
+            start_waiting(old, "order", item, "go", item=item)
+        with make_app(data, "v2"):
+            assert call(check_live_upgrade, "jam", 0).verdict == "refused"
+            check = call(check_live_upgrade, "tea", 0)
+            assert (check.verdict, check.release) == ("replays", "v2")
+            with make_app(data, "v3"):
+                with pytest.raises(RunConflict, match="only to the current release"):
+                    call(submit_live_upgrade, "tea", check.version, "")
+                call(submit_live_upgrade, "tea", call(check_live_upgrade, "tea", 0).version, "")
+                assert view(data, "tea").release == "v3"
+    with make_app(data, "v4"):
+        pass
+    assert call(check_live_upgrade, "jam", 0).verdict == "unchecked"
 
 
 @pytest.mark.release

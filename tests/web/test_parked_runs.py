@@ -5,9 +5,13 @@ import json
 import pytest
 import trio
 
+from graft.api import exit_codes
 from graft.api.deployed_flows import package_flow
 from graft.app.flows.loading import compile_flow
+from graft.app.recovery import preview_resolution
 from graft.cli import main
+from graft.cli.render.summary import next_commands
+from graft.errors import RunConflict
 from tests.support.servers import open_services
 from tests.support.waiting import until
 from tests.support.web_api import as_user
@@ -29,8 +33,8 @@ async def f() -> str:
 OUT_OF_RETRIES = "nodes.a = { run = 'false', retry = { attempts = 1, then = 'pause' } }"
 
 
-def package(directory, item="'tea'", suffix="", extra=""):
-    (directory / "flow.py").write_text(FLOW.format(item=item, suffix=suffix) + extra)
+def package(directory, item="'tea'", suffix=""):
+    (directory / "flow.py").write_text(FLOW.format(item=item, suffix=suffix))
     return package_flow(compile_flow(str(directory / "flow.py")))
 
 
@@ -92,9 +96,13 @@ async def test_a_parked_run_is_labelled_everywhere_and_continues_after_an_upgrad
         assert "r/flow parked, for" in inbox
         assert "graft upgrade r --to FLOW" in inbox
         assert "exhausted/a gave up, for" in inbox
-        assert "cannot be resolved" in await graft("resolve", "r/flow", "--did-not", "--plan")
         record = json.loads(await graft("runs", "f", "--json"))
         assert (record["status"], record["is_parked"]) == ("waiting", True)
+
+    with pytest.raises(RunConflict, match="cannot be resolved"):
+        await preview_resolution(api.service, "r", "flow", False, None)
+    commands = [command for command, _ in next_commands(await api.service.get("r"), exit_codes.WAITING, "")]
+    assert [command.split()[1] for command in commands] == ["show", "signal", "upgrade", "retry", "cancel"]
 
     await deploy(api, suffix="?")
     assert (await api.post_ok("/runs/r/upgrade-check")).json()["verdict"] == "replays"
@@ -139,7 +147,7 @@ async def test_an_upgrade_is_refused_where_it_cannot_work(api):
     assert "upgrade" in before["operations"]
     check = (await api.post_ok("/runs/r/upgrade-check")).json()
     assert (check["version"], check["verdict"]) == (2, "refused")
-    assert "quote(item='coffee') at flow.py:10" in check["message"]
+    assert 'quote(item="coffee") at flow.py:10' in check["message"]
     assert check["message"] in await refusal("upgrade", version=2)
     await refusal("upgrade", 400)
     await refusal("upgrade", 404, version=9)
@@ -195,7 +203,7 @@ async def test_a_server_upgrades_to_the_version_that_was_checked_and_audits_it(s
         return (await http.post(path, json=body)).raise_for_status()
 
     async def audited():
-        return [record for record in await client.audit() if "/upgrade " in record.text + " "]
+        return [entry for entry in (await client.audit_page("changes")).entries if b"version=2" in entry]
 
     (tmp_path / "src").mkdir()
     async with server.client() as client, server.api("a") as http:
@@ -214,4 +222,4 @@ async def test_a_server_upgrades_to_the_version_that_was_checked_and_audits_it(s
 
         assert await until(outputs) == {"result": "tea2"}
         assert any("upgraded by token:test: the fix" in event.reason for event in await client.events("r"))
-        assert "version=2" in (await until(audited))[0].text
+        assert b"upgrade" in (await until(audited))[0]

@@ -32,3 +32,38 @@ def wait_for_status(ui, run_id, status):
 def run_until(ui, status, flow, run_id, **params):
     ui.post(f"/flows/{flow}/runs", run_id=run_id, params=params)
     wait_for_status(ui, run_id, status)
+
+
+INVOICE = """
+import graft
+
+@graft.task
+def send(currency: str) -> None: ...
+
+@graft.flow
+async def invoice() -> str:
+    await send({currency})
+    await graft.signal("paid")
+    return {result!r}
+"""
+
+
+def deploy_invoice(directory, *options, currency=None, result="paid"):
+    """Deploy the flow `invoice`. By default, it reads its currency from a file, which a replay must not do."""
+    source = directory / "invoice" / "invoice.py"
+    source.parent.mkdir(exist_ok=True)
+    currency = currency or f"open({str(directory / 'currency')!r}).read()"
+    source.write_text(INVOICE.format(currency=currency, result=result))
+    deploy(source, *options)
+
+
+def park_invoice(ui, directory, *options):
+    """Park the run `invoice-7`: an upgrade to version 2 makes it replay, after its file has changed."""
+    (directory / "currency").write_text("EUR")
+    run_until(ui, "waiting", "invoice", "invoice-7")
+    deploy_invoice(directory, *options, result="settled")
+    ui.post("/runs/invoice-7/pause")
+    ui.post("/runs/invoice-7/upgrade", version=2)
+    (directory / "currency").write_text("USD")
+    ui.post("/runs/invoice-7/unpause")
+    until_sync(lambda: ui.get("/runs/invoice-7")["is_parked"])

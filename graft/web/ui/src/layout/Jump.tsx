@@ -2,7 +2,7 @@ import { Boxes, Search, Workflow } from "lucide-react";
 import { type KeyboardEvent as ReactKeyboardEvent, useEffect, useState } from "react";
 import { useNavigate } from "react-router";
 import { useApps, useHasApps } from "../apps/queries";
-import { Button, Dialog, StatusIcon } from "../components";
+import { Button, Dialog, shownStatus, StatusIcon } from "../components";
 import { useFlows } from "../flows/queries";
 import { useDebounced } from "../lib/search";
 import { appUrl, flowUrl, runUrl } from "../lib/urls";
@@ -28,7 +28,7 @@ function useDestinations(text: string) {
       .filter((run) => run.run_id.startsWith(text))
       .map((run) => ({
         to: runUrl(run.run_id),
-        icon: <StatusIcon status={run.status} />,
+        icon: <StatusIcon status={shownStatus(run)} />,
         label: run.run_id,
         note: run.name,
       })),

@@ -1,6 +1,6 @@
 import { Link, Navigate } from "react-router";
 import { AppLink } from "../apps/links";
-import { Async, CopyButton, Duration, Page, StatusBadge, Tabs, Time } from "../components";
+import { Async, CopyButton, Duration, Page, shownStatus, StatusBadge, Tabs, Time } from "../components";
 import { changesUrl } from "../flows/Versions";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
 import { formatCost, formatDuration } from "../lib/format";
@@ -122,7 +122,7 @@ export function RunPage() {
                 <>
                   <CopyButton text={runId} label="Copy run ID" />
                   <span role="status" aria-label="Run status">
-                    <StatusBadge status={run.status} />
+                    <StatusBadge status={shownStatus(run)} />
                   </span>
                 </>
               )
