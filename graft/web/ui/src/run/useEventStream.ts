@@ -8,6 +8,7 @@ interface Options<T> {
   key: string | false;
   /** Called for each connection, so that it can resume from a cursor. */
   url: () => string;
+  /** The names of the events, separated by spaces. */
   event: string;
   onData: (data: T) => void;
   onError?: () => void;
@@ -35,7 +36,8 @@ export function useEventStream<T>({ key, url, event, onData, onError }: Options<
     let timer: number | undefined;
     function connect() {
       source = new EventSource(currentUrl());
-      source.addEventListener(event, (message) => receive(parseJson(message.data) as T));
+      for (const name of event.split(" "))
+        source.addEventListener(name, (message) => receive(parseJson(message.data) as T));
       source.addEventListener("end", () => source.close());
       source.addEventListener("error", () => {
         source.close();

@@ -3,6 +3,10 @@
 import type { ComponentType } from "react";
 import { DetailsView } from "./DetailsView";
 import { EventsView } from "./EventsView";
+import { takesRequests } from "./exchanges/names";
+import { RequestsView } from "./exchanges/RequestsView";
+import { StartedRunsView } from "./exchanges/StartedRunsView";
+import { StreamView } from "./exchanges/StreamView";
 import { ExplainView } from "./ExplainView";
 import { GraphView } from "./graph/GraphView";
 import { LogsView } from "./logs/LogsView";
@@ -21,6 +25,9 @@ export interface View {
 const VIEWS: View[] = [
   { id: "graph", label: "Graph", component: GraphView },
   { id: "timeline", label: "Timeline", component: TimelineView },
+  { id: "requests", label: "Requests", component: RequestsView, when: (run) => run.is_async || takesRequests(run) },
+  { id: "stream", label: "Stream", component: StreamView, when: (run) => run.is_async },
+  { id: "started", label: "Started runs", component: StartedRunsView, when: (run) => run.is_async },
   { id: "logs", label: "Logs", component: LogsView },
   { id: "events", label: "Events", component: EventsView },
   { id: "why", label: "Explain", component: ExplainView },
