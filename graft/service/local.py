@@ -35,11 +35,9 @@ from graft.api.validation import (
 )
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.state.paths import split_item
-from graft.engine.operations.interaction import request_number
 from graft.errors import RunConflict, UsageError
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified, validate_namespace
 from graft.plan.apps import split_app_base
-from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.spilled import MAX_ENTRY_BYTES, spill
 from graft.security.grants import are_within
 from graft.security.roles import CALLERS, ROLES
@@ -59,7 +57,6 @@ if TYPE_CHECKING:
     from graft.api.bundle_contents import BundleContents, SentBundle
     from graft.api.deployments import Deploy, WorkerView
     from graft.api.inspection import LogQuery, LogSlice, RunCheck
-    from graft.api.interaction import ReplyView
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity
     from graft.api.operations import Operation
@@ -195,14 +192,6 @@ class LocalService(StateReader):
 
     async def workers(self) -> Sequence[WorkerView]:
         return self._runs.workers(self.namespace)
-
-    async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
-        run_id = self._local(self._stored_run(run_id, REQUEST_PREFIX + id))
-        read = partial(self._runs.interaction.reply, self._stored_run(run_id), id)
-        await self._wait_for(
-            run_id, request_number(REQUEST_PREFIX + id), lambda: read().status != "pending", wait_seconds
-        )
-        return read()
 
     async def _wait_until(self, run_id: str, topic: int, is_ready: Callable[[], bool], seconds: float) -> None:
         with trio.move_on_after(seconds):

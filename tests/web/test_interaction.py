@@ -70,6 +70,8 @@ async def test_a_conversation(deployed):
     expected = [("chunk", "1", "a\n\nevent:end"), ("chunk", "2", "b"), ("end", None, None)]
     assert events(await api.get("/runs/r/chunks", headers=as_user("vic", "viewer"))) == expected
     assert events(await api.get("/runs/r/chunks", headers={"Last-Event-ID": "1"})) == expected[1:]
+    assert events(await api.get("/runs/r/chunks", params={"last": 1})) == expected[1:]
+    assert events(await api.get("/runs/r/chunks", params={"last": 9})) == expected
     assert (await api.get("/runs/r/chunks", headers={"Last-Event-ID": "x"})).status_code == 400
     assert (await api.get("/runs/r/chunks", params={"after": 3})).status_code == 409
     for route in ("state", "chunks"):

@@ -45,11 +45,11 @@ def tokenize(text: str) -> list[str]:
     return _WORD.findall(text.casefold())
 
 
-def searched_text(id: str, name: str, reason: str, details: RunDetails) -> str:
+def searched_text(id: str, alias: str, name: str, reason: str, details: RunDetails) -> str:
     """Return the searchable text of a run."""
     params = (text for value in details.params.values() for text in _scalars(value))
-    joined = " ".join((id, name, reason, details.error_type, details.error_text, *details.labels.values(), *params))
-    return joined[:MAX_TEXT]
+    texts = (id, alias, name, reason, details.error_type, details.error_text, *details.labels.values(), *params)
+    return " ".join(texts)[:MAX_TEXT]
 
 
 def _scalars(value: Any) -> Iterator[str]:
@@ -166,7 +166,7 @@ def index_terms(view: StateView, run: Run) -> set[str]:
         facts.add(params_term(view, run))
         if run.scheduled_time:
             facts.add(schedule_term(run))
-    text = searched_text(run.id, run.name, plain_reason(run.reason), details)
+    text = searched_text(run.id, run.alias, run.name, plain_reason(run.reason), details)
     return facts.union(tokenize(text), tokenize(run_causes(view, run)))
 
 
@@ -300,7 +300,7 @@ class RunFilter:
         """Return whether the run matches. Raises UsageError if the expression fails on it."""
         summary = run.summary
         if self._words:
-            text = searched_text(summary.run_id, summary.name, summary.reason, run.details)
+            text = searched_text(summary.run_id, summary.alias, summary.name, summary.reason, run.details)
             missing = self._words.difference(tokenize(text))
             if missing and not missing.issubset(tokenize(run.read_causes())):
                 return False

@@ -36,6 +36,7 @@ REPLY_SECONDS: Final = 30.0
 
 Version = Annotated[int, Meta(ge=0, description="The `version` that the caller already has.")]
 Offset = Annotated[int, Meta(ge=0, description="The offset of the last item that the caller already has.")]
+Last = Annotated[int, Meta(ge=0, description="If not 0, skip all but this many items of the backlog.")]
 Wait = Annotated[float, Meta(ge=0, le=MAX_WAIT_SECONDS, description="How many seconds to wait.")]
 
 
@@ -96,13 +97,25 @@ async def get_reply(
     return await reader.reply(run_id, id)
 
 
-async def stream_chunks(call: Call, run_id: str, after: Offset = 0) -> Response:  # noqa: ASYNC124
+async def stream_chunks(call: Call, run_id: str, after: Offset = 0, last: Last = 0) -> Response:
     """Stream what a run's steps emit, as `chunk` and `reset` events. `end` follows when the run has finished."""
     if last_id := call.request.headers.get("last-event-id"):
         if not re.fullmatch("[0-9]{1,18}", last_id):
             raise UsageError("the header Last-Event-ID must be an offset")
         after = int(last_id)
-    return Stream(_messages(call, run_id, check_after(after)), EVENT_STREAM, {"X-Accel-Buffering": "no"})
+    after = check_after(after)
+    if last:
+        after = await _skip_backlog(call, run_id, after, last)
+    return Stream(_messages(call, run_id, after), EVENT_STREAM, {"X-Accel-Buffering": "no"})
+
+
+async def _skip_backlog(call: Call, run_id: str, after: int, last: int) -> int:
+    """Return the offset after which at most `last` items remain, or 0 if the next of those has expired."""
+    async with call.backend.reading(call.caller) as reader:
+        start = await reader.stream_page(run_id)
+    after = max(after, start.end - last)
+    expired_to = start.items[0].offset if start.items and not start.items[0].step else 0
+    return after if after >= expired_to else 0
 
 
 async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes, None]:

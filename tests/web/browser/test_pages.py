@@ -245,7 +245,7 @@ def test_keyboard_and_theme(ui, page):
     page.keyboard.press("/")
     expect(page.get_by_label("Search runs")).to_be_focused()
     page.keyboard.press("Control+k")
-    page.get_by_label("Flow, app or run id").fill("sales-mon")
+    page.get_by_label("Flow, app, run id, alias or param").fill("sales-mon")
     expect(page.get_by_role("option", name="sales-monday", selected=True)).to_be_visible()
     check_accessibility(page)
     page.keyboard.press("Enter")

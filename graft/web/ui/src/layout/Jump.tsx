@@ -9,12 +9,22 @@ import { appUrl, flowUrl, runUrl } from "../lib/urls";
 import { useRuns } from "../runs/queries";
 
 const MAX_MATCHES = 5; // of each kind
+const WORD = /[\p{L}\p{N}_]/u;
 
 function useDestinations(text: string) {
   const flows = useFlows({ live: false }).data ?? [];
   const apps = useApps({ live: false, enabled: useHasApps() }).data ?? [];
   const matches = ({ name }: { name: string }) => name.toLowerCase().includes(text.toLowerCase());
-  const runs = useRuns({ prefix: useDebounced(text), limit: MAX_MATCHES }).data?.items ?? [];
+  const settled = useDebounced(text);
+  const byPrefix = useRuns({ prefix: settled, limit: MAX_MATCHES }).data?.items ?? [];
+  const search = useRuns({ search: WORD.test(settled) ? settled : "", limit: MAX_MATCHES });
+  // Enter opens the first destination, so the matches of an earlier text must not stay listed.
+  const isCurrent = settled === text && WORD.test(text) && !search.isPlaceholderData;
+  const matches = [
+    ...byPrefix.filter((run) => run.run_id.startsWith(text)),
+    ...((isCurrent && search.data?.items) || []),
+  ];
+  const runs = [...new Map(matches.map((run) => [run.run_id, run])).values()];
   return [
     ...flows
       .filter(matches)
@@ -24,14 +34,12 @@ function useDestinations(text: string) {
       .filter(matches)
       .slice(0, MAX_MATCHES)
       .map(({ name }) => ({ to: appUrl(name), icon: <Boxes />, label: name, note: "App" })),
-    ...runs
-      .filter((run) => run.run_id.startsWith(text))
-      .map((run) => ({
-        to: runUrl(run.run_id),
-        icon: <StatusIcon status={shownStatus(run)} />,
-        label: run.run_id,
-        note: run.name,
-      })),
+    ...runs.map((run) => ({
+      to: runUrl(run.run_id),
+      icon: <StatusIcon status={shownStatus(run)} />,
+      label: run.run_id,
+      note: run.alias ? `@${run.alias} · ${run.name}` : run.name,
+    })),
     { to: `/runs?${new URLSearchParams({ search: text })}`, icon: <Search />, label: "Search all runs", note: text },
   ];
 }
@@ -57,8 +65,8 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
     <Dialog title="Jump to" onClose={onClose}>
       <input
         role="combobox"
-        aria-label="Flow, app or run id"
-        placeholder="Flow, app or run id"
+        aria-label="Flow, app, run id, alias or param"
+        placeholder="Flow, app, run id, alias or param"
         aria-expanded
         aria-controls="jump"
         aria-activedescendant={`jump-${active}`}

@@ -87,7 +87,7 @@ export function Filters({ byFlow }: { byFlow: boolean }) {
     <div className="runs-filters row wrap" role="search">
       <SearchBox
         aria-label="Search runs"
-        placeholder="Search ids, params, labels and errors"
+        placeholder="Search ids, aliases, params, labels and errors"
         value={search}
         onChange={(event) => setSearch(event.target.value)}
       />

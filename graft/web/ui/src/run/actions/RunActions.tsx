@@ -3,6 +3,8 @@ import { useState } from "react";
 import { useCanWrite } from "../../api/session";
 import { Button } from "../../components";
 import { StartDialog } from "../../flows/StartDialog";
+import { signalNames } from "../exchanges/names";
+import { SendRequest } from "../exchanges/SendRequest";
 import type { Run } from "../resources";
 import { CancelDialog, PauseDialog, ResumeDialog, SignalDialog } from "./ControlDialogs";
 import { RetryDialog } from "./RetryDialog";
@@ -17,7 +19,8 @@ export function RunActions({ run }: { run: Run }) {
   const dialog = { runId: run.run_id, onClose: () => setOpen(undefined) };
   return (
     <>
-      {!run.ended_at && run.signals.length > 0 && (
+      <SendRequest run={run} />
+      {!run.ended_at && signalNames(run).length > 0 && (
         <Button icon={Radio} onClick={() => setOpen("signal")}>
           Send signal
         </Button>
@@ -53,7 +56,7 @@ export function RunActions({ run }: { run: Run }) {
         </Button>
       )}
       {open === "upgrade" && <UpgradeDialog run={run} onClose={dialog.onClose} />}
-      {open === "signal" && <SignalDialog {...dialog} signals={run.signals} />}
+      {open === "signal" && <SignalDialog {...dialog} signals={signalNames(run)} />}
       {open === "pause" && <PauseDialog {...dialog} />}
       {open === "cancel" && <CancelDialog {...dialog} />}
       {open === "resume" && <ResumeDialog {...dialog} isInterrupted={can.has("resume")} />}
