@@ -77,7 +77,7 @@ async def check_live_upgrade(service: Service, run_id: str, version: int, find_s
     try:
         move = await check_upgrade(service, run_id, content.plan, content.base, (), path=None, force=False)
     except RunConflict as error:
-        message = error.message.removeprefix(f"run {run_id} was not upgraded: ")
+        message = error.message.removeprefix(f"run {run_id} was not upgraded: ").removeprefix("flow: ")
         return UpgradeCheck(target.number, release, "refused", message, error.hint or "")
     if release and not move.endswith(MATCHES_HISTORY):
         return UpgradeCheck(target.number, release, "unchecked", move)

@@ -203,7 +203,8 @@ async def test_a_server_upgrades_to_the_version_that_was_checked_and_audits_it(s
         return (await http.post(path, json=body)).raise_for_status()
 
     async def audited():
-        return [entry for entry in (await client.audit_page("changes")).entries if b"version=2" in entry]
+        entries = map(json.loads, (await client.audit_page("changes")).entries)
+        return [entry for entry in entries if "upgrade version=2" in entry["text"]]
 
     (tmp_path / "src").mkdir()
     async with server.client() as client, server.api("a") as http:
@@ -222,4 +223,4 @@ async def test_a_server_upgrades_to_the_version_that_was_checked_and_audits_it(s
 
         assert await until(outputs) == {"result": "tea2"}
         assert any("upgraded by token:test: the fix" in event.reason for event in await client.events("r"))
-        assert b"upgrade" in (await until(audited))[0]
+        assert (await until(audited))[0]["target"] == "r"

@@ -26,6 +26,7 @@ def test_a_parked_run_is_found_and_upgraded_to_the_version_that_was_checked(brow
         page.get_by_role("link", name="Open run").click()
         expect_status(page, "Parked")
         expect(button(page, "Resolve")).to_have_count(0)
+        expect(button(page, "Resume")).to_have_count(0)
         expect(button(page, "Upgrade")).to_have_count(0)
         check_accessibility(page)
 

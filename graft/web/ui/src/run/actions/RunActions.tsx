@@ -16,6 +16,8 @@ export function RunActions({ run }: { run: Run }) {
   const canUpgrade = useCanUpgrade(run);
   if (!useCanWrite()) return null;
   const can = new Set(run.operations);
+  // Resuming does not continue a parked run, and the actions that do also resume it.
+  const canResume = can.has("resume") && !(run.is_parked && run.status === "waiting");
   const dialog = { runId: run.run_id, onClose: () => setOpen(undefined) };
   return (
     <>
@@ -35,7 +37,7 @@ export function RunActions({ run }: { run: Run }) {
           Cancel
         </Button>
       )}
-      {(can.has("resume") || can.has("unpause")) && (
+      {(canResume || can.has("unpause")) && (
         <Button variant={run.waiting ? undefined : "primary"} icon={Play} onClick={() => setOpen("resume")}>
           Resume
         </Button>

@@ -3,7 +3,7 @@ import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
 import { hasStatus } from "../../api/errors";
 import { LIVE } from "../../api/queries";
-import { Async, Empty, Notice, StatusBadge, Table, Time } from "../../components";
+import { Async, Empty, Notice, shownStatus, StatusBadge, Table, Time } from "../../components";
 import { formatDuration } from "../../lib/format";
 import { runUrl } from "../../lib/urls";
 import { Pager, usePaging } from "../paging";
@@ -42,7 +42,7 @@ export function StartedRunsView({ run: { run_id: runId } }: { run: Run }) {
                   </Link>
                 ),
               },
-              { title: "Status", cell: (run) => <StatusBadge status={run.status} /> },
+              { title: "Status", cell: (run) => <StatusBadge status={shownStatus(run)} /> },
               { title: "Flow", className: "wide-only", cell: (run) => run.name },
               { title: "Started", className: "end muted", cell: (run) => <Time at={run.started_at} /> },
               { title: "Duration", className: "end numeric wide-only", cell: (run) => formatDuration(run.took_ms) },
