@@ -6,6 +6,8 @@ whose change is recorded, and its events reach the run only with its result.
 
 A step's result is an envelope around pydantic-ai's JSON. Any other value has come from a mock, a check or
 `graft resolve`, and is taken for the return value of the tool or the text of the model.
+
+Each step is annotated with its place in the conversation (`graft.agent_notes`), which the web UI displays.
 """
 
 from __future__ import annotations
@@ -16,14 +18,19 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import msgspec
+
 import graft
+from graft.agent_notes import AGENT_LABEL, ENVELOPE_KEY, MAX_TEXT, ROLE_LABEL, Note, RequestPart, Role, call_key
 from graft.async_flows import current as current_flow
 from graft.async_flows.loop import InlineExecutor
+from graft.async_flows.specs import Annotation
 from graft.errors import UsageError
 from graft.usercode.context import Context
 from graft.worker.python.current_step import running_step
@@ -45,7 +52,8 @@ if TYPE_CHECKING:
 __all__ = ["GraftDurability", "step_context"]
 
 _METADATA_KEY: Final = "graft"
-_ENVELOPE_KEY: Final = "pydantic_ai"
+_MAX_NOTE_CHARS: Final = 100_000  # of all the parts of one note
+_DEFERRALS: Final = ("approval_required", "call_deferred")  # the outcomes of a tool step that are not its result
 _SHARED_OPTIONS: Final = ("retry", "timeout")  # all that apply to the steps around a call, such as listing tools
 _CHUNK_CHARS: Final = 8192  # within the size limit of a chunk, even if all are escaped
 _LIVE_EVENTS: Final = "pydantic_ai.unit_bodies_run_here"  # the variable with which a unit emits directly to its run
@@ -56,6 +64,7 @@ _UNKNOWN_RELEASE: Final = (
 
 _context: ContextVar[Context | None] = ContextVar("graft_agent_step", default=None)
 _is_model_step: ContextVar[bool] = ContextVar("graft_agent_model_step", default=False)
+_place: ContextVar[_Place | None] = ContextVar("graft_agent_place", default=None)
 
 
 def step_context() -> Context:
@@ -150,8 +159,21 @@ class GraftDurability(durable.BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if not _in_flow():
             return await super().wrap_run(ctx, handler=handler)
-        with Agent.using_thread_executor(_Executor()), durable.replay_scope(is_replaying=_is_replaying):
+        outer = _place.get()
+        place = _Place(self.name, _hash(ctx.conversation_id or ""), "" if outer is None else outer.parent)
+        with (
+            Agent.using_thread_executor(_Executor()),
+            durable.replay_scope(is_replaying=_is_replaying),
+            place.entered(),
+        ):
             return await super().wrap_run(ctx, handler=handler)
+
+    async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], *, call: messages.ToolCallPart, **rest: Any) -> Any:
+        place = _place.get()
+        if place is None or not _in_flow():
+            return await super().wrap_tool_execute(ctx, call=call, **rest)
+        with replace(place, parent=call_key(place.thread, call.tool_call_id)).entered():
+            return await super().wrap_tool_execute(ctx, call=call, **rest)
 
 
 def _in_flow() -> bool:
@@ -288,15 +310,30 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
             elif options.get("effect") != "once":
                 options = {"arguments_may_change": True} | options
         try:
-            result = await graft.step(name, call, key=key, **options)
+            with _setting(current_flow.annotation, self._annotation(params)):
+                step = graft.step(name, call, key=key, **options)
+            result = await step
         except ModelAPIError as error:
             _restore_class(error)
             raise
-        if not (isinstance(result, dict) and _ENVELOPE_KEY in result):
+        if self._is_tool and not _is_deferral(result) and (place := _place.get()) is not None:
+            place.recorded_results.add(run.tool_call_id)
+        if not (isinstance(result, dict) and ENVELOPE_KEY in result):
             return self._substitute(name, result)
         if "usage" in result:
             run.usage.incr(durable.JSON_CODEC.load(RunUsage, result["usage"]))
-        return self._operation.result_codec.load(result[_ENVELOPE_KEY])
+        return self._operation.result_codec.load(result[ENVELOPE_KEY])
+
+    def _annotation(self, params: Any) -> Annotation:
+        place = _place.get() or _Place(self._backend.agent_name)
+        if not self._is_model:
+            return place.annotation("tool" if self._is_tool else "support")
+        if params.attempt > 1:  # the first attempt has the prompt
+            return place.annotation("model")
+        requests = list(takewhile(lambda message: message.kind == "request", reversed(params.messages)))
+        earlier = len(params.messages) - len(requests) if params.run_context.run_step <= 1 else 0
+        parts = [part for request in reversed(requests) for part in request.parts]
+        return place.annotation("model", place.describe(parts), earlier)
 
     async def _execute(self, params: Any, usage: RunUsage | None, context: Context) -> dict[str, Any]:
         """Run one attempt of the step, and return its envelope."""
@@ -306,7 +343,7 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
         if usage is not None:
             params = replace(params, ctx=replace(params.ctx, usage=copy(usage)))
         with _agent_step(context):
-            envelope = {_ENVELOPE_KEY: self._operation.result_codec.dump(await self._operation.handler(params))}
+            envelope = {ENVELOPE_KEY: self._operation.result_codec.dump(await self._operation.handler(params))}
         if usage is not None and params.ctx.usage != usage:  # the tool has run another agent
             envelope["usage"] = durable.JSON_CODEC.dump(RunUsage, params.ctx.usage - usage)
         return envelope
@@ -326,8 +363,8 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
 def _key_of(run: RunContext[Any], is_tool: bool) -> dict[str, Any]:
     """Identify a call among concurrent ones. The messages would not do: they have timestamps, and keep growing."""
     parts = [run.prompt] if isinstance(run.prompt, str) else run.prompt or ()
-    prompt = "\n".join(part for part in parts if isinstance(part, str)).encode(errors="replace")
-    key: dict[str, Any] = {"turn": run.run_step, "prompt": blake2b(prompt, digest_size=6).hexdigest()}
+    prompt = "\n".join(part for part in parts if isinstance(part, str))
+    key: dict[str, Any] = {"turn": run.run_step, "prompt": _hash(prompt)}
     responses = (message for message in reversed(run.messages) if isinstance(message, messages.ModelResponse))
     response = next(responses, None) if is_tool else None
     for call in response.tool_calls if response else ():
@@ -336,12 +373,106 @@ def _key_of(run: RunContext[Any], is_tool: bool) -> dict[str, Any]:
     return key
 
 
+def _hash(text: str) -> str:
+    return blake2b(text.encode(errors="replace"), digest_size=6).hexdigest()
+
+
 def _restore_class(error: ModelAPIError) -> None:
     """Make a rebuilt HTTP error a `ModelHTTPError` again. Its class shares the name of its category."""
     if not isinstance(error, ModelHTTPError) and "status_code" in vars(error):
         category: Any = type(error)
         with suppress(TypeError):  # an application's own class
             error.__class__ = type(ModelHTTPError.for_category(category, status_code=500, model_name=""))
+
+
+# Annotations
+
+
+@dataclass(frozen=True)
+class _Place:
+    """The place in a conversation at which code runs: in a run of an agent, and possibly within a tool call."""
+
+    agent_name: str
+    thread: str = ""
+    parent: str = ""
+    # The ids of the tool calls whose results are those of steps, until the next model call has sent them.
+    recorded_results: set[str] = field(default_factory=set)
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Assign the steps that the block creates to this place."""
+        with _setting(_place, self), _setting(current_flow.annotation, self.annotation("flow")):
+            yield
+
+    def annotation(self, role: Role, parts: tuple[RequestPart, ...] = (), earlier: int = 0) -> Annotation:
+        note = msgspec.json.encode(Note(self.thread, _valid(self.parent), parts, earlier))
+        return Annotation(((AGENT_LABEL, self.agent_name), (ROLE_LABEL, role)), note.decode())
+
+    def describe(self, parts: list[messages.ModelRequestPart]) -> tuple[RequestPart, ...]:
+        """Return what the conversation needs of the new parts of a prompt, redacted and within the size limits."""
+        loop = current_flow.running_loop()
+        described = []
+        remaining = _MAX_NOTE_CHARS
+        for part in parts:
+            if getattr(part, "tool_call_id", None) in self.recorded_results:
+                continue
+            with loop.serving():
+                whole = _describe_part(part)
+            if whole is None:
+                continue
+            # Redaction comes first, since it would not recognize a secret that is cut off.
+            text = msgspec.json.decode(loop.services.redact(msgspec.json.encode(_valid(whole.text))))
+            kept = text[: min(MAX_TEXT, remaining)]
+            remaining -= len(kept)
+            described.append(RequestPart(whole.kind, kept, kept != text, _valid(whole.tool), _valid(whole.call_id)))
+        self.recorded_results.clear()
+        return tuple(described)
+
+
+def _describe_part(part: messages.ModelRequestPart) -> RequestPart | None:
+    """Return a part of a prompt as text. Instructions and system prompts are not part of the conversation."""
+    if isinstance(part, messages.UserPromptPart):
+        items = [part.content] if isinstance(part.content, str) else part.content
+        return RequestPart("prompt", "\n".join(map(_describe_content, items)))
+    if not isinstance(part, (messages.ToolReturnPart, messages.RetryPromptPart)):
+        return None
+    try:
+        text = part.model_response_str() if isinstance(part, messages.ToolReturnPart) else part.model_response()
+    except (ValueError, TypeError):  # reporting this is up to the model's step
+        text = "[a value that has no JSON form]"
+    if part.tool_name is None:
+        return RequestPart("correction", text)
+    is_result = isinstance(part, messages.ToolReturnPart) and part.outcome == "success"
+    return RequestPart("tool_result" if is_result else "tool_error", text, False, part.tool_name, part.tool_call_id)
+
+
+def _describe_content(item: messages.UserContent) -> str:
+    """Return the text of a prompt's item. An attachment is only named, since it is large or has a signed URL."""
+    if isinstance(item, messages.TextContent):
+        return item.content
+    return item if isinstance(item, str) else f"[{type(item).__name__}]"
+
+
+def _is_deferral(result: Any) -> bool:
+    outcome = result.get(ENVELOPE_KEY) if isinstance(result, dict) else None
+    return isinstance(outcome, dict) and outcome.get("kind") in _DEFERRALS
+
+
+def _valid(text: str) -> str:
+    """Replace lone surrogates, which JSON cannot hold."""
+    return text.encode(errors="replace").decode()
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    # A token cannot be used, because a coroutine may be closed in another context.
+    previous = variable.get()
+    variable.set(value)
+    try:
+        yield
+    finally:
+        if variable.get() is value:
+            variable.set(previous)
 
 
 # External events

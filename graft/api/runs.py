@@ -393,6 +393,7 @@ class InboxItem:
         returns: For an uncertain step, the type of the result to supply (`any` if unknown), or "" if none is expected.
         parks_run: True if the code cannot continue the step, which parks its run. That holds for every `unreplayable`
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
+        has_conversation: For an approval, True if the flow that asks for it has run an agent.
     """
 
     run_id: str
@@ -408,6 +409,7 @@ class InboxItem:
     lost_signal: str = ""
     returns: str = ""
     parks_run: bool = False
+    has_conversation: bool = False
 
 
 @frozen
@@ -474,6 +476,7 @@ class StepResult:
         why_ran: For a cached node, the reason for the cache miss.
         gave: The step's update to the flow's shared state, as JSON.
         dependencies: For a result that is in the cache, a digest of each file that it depends on, by `KIND:PATH`.
+        note: For a step of an agent, its `graft.agent_notes.Note` as JSON, or "".
     """
 
     status: str
@@ -483,6 +486,7 @@ class StepResult:
     why_ran: str = ""
     gave: bytes | None = None
     dependencies: Mapping[str, str] = field(factory=dict, hash=False)
+    note: str = ""
 
     @property
     def map_total(self) -> int | None:

@@ -6,10 +6,14 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from graft.async_flows.specs import Annotation
     from graft.async_flows.step_loop import StepLoop
 
 running: ContextVar[StepLoop | None] = ContextVar("graft_async_flow", default=None)
 """The loop of the flow whose function is running, or None. It is set in the context of each of the flow's tasks."""
+
+annotation: ContextVar[Annotation | None] = ContextVar("graft_step_annotation", default=None)
+"""The description that an agent gives the steps which are created in this context."""
 
 
 def running_loop() -> StepLoop:

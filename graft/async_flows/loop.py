@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
 
 from graft.async_flows import interpreter
 from graft.async_flows.cancellation import Interruption, TaskCancellation
-from graft.async_flows.source_lines import calling_line
+from graft.async_flows.source_lines import calling_line, calling_project_line
 from graft.async_flows.unwinding import unwinding_position
 
 if TYPE_CHECKING:
@@ -84,6 +84,9 @@ class Task(asyncio.Task[Any]):
 
         # The line of user code that has created it.
         self.line = line
+
+        # Like `line`, but never in a library: the line of the project that has led to its creation, or "".
+        self.project_line = loop.project_line()
 
         # The task that has created it. This is cleared when it finishes, so that finished tasks can be freed.
         self.parent = loop.current_task()
@@ -327,6 +330,13 @@ class FlowLoop(_AbstractLoop):
         line = calling_line(sys._getframe(1), FlowLoop.run_once.__code__)
         if not line and (task := self.current_task()) is not None:
             return task.line
+        return line
+
+    def project_line(self) -> str:
+        """Return the line of the project that is running, or else the one that has led to the running task."""
+        line = calling_project_line(sys._getframe(1), FlowLoop.run_once.__code__)
+        if not line and (task := self.current_task()) is not None:
+            return task.project_line
         return line
 
     def current_task(self) -> Task | None:

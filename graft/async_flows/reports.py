@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from graft.agent_notes import NOTE_ARGUMENT
 from graft.async_flows.exceptions import FlowError, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.peers.recording import describe_operation
@@ -86,7 +87,12 @@ def _describe(call: StepCall, services: Services) -> tuple[bytes, dict[str, Any]
     """Return the template of a call, and the arguments to store with it. Raises GraftError."""
     if isinstance(call.spec.target, PeerCall):
         return describe_operation(call, call.spec.target, services)
-    return services.template(call.spec), call.arguments
+    arguments = call.arguments
+    annotation = call.spec.annotation
+    # A note has been redacted. If it still looks like a secret, it is left out, since that would fail the flow.
+    if annotation is not None and not services.has_secret(msgspec.json.encode({NOTE_ARGUMENT: annotation.note})):
+        arguments = arguments | {NOTE_ARGUMENT: annotation.note}
+    return services.template(call.spec), arguments
 
 
 def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:

@@ -55,6 +55,9 @@ class Services(Protocol):
     def has_secret(self, data: bytes) -> bool:
         """Return whether JSON contains one of the run's secrets."""
 
+    def redact(self, data: bytes) -> bytes:
+        """Return JSON in which the run's secrets are masked."""
+
     def encode(self, value: object, allows_pickle: bool, substitute: Substitute) -> Any:
         """Return the exact stored form of a value. Raises CodecError."""
 

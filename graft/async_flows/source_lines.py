@@ -25,6 +25,15 @@ def calling_line(frame: FrameType | None, stop: CodeType) -> str:
     return innermost
 
 
+def calling_project_line(frame: FrameType | None, stop: CodeType) -> str:
+    """Return the innermost line of the project in a stack up to `stop`, or ""."""
+    while frame is not None and frame.f_code is not stop:
+        if not _is_runtime(frame) and _is_project_file(frame.f_code.co_filename):
+            return _location(frame)
+        frame = frame.f_back
+    return ""
+
+
 def suspended_line(coroutine: object) -> str:
     """Return the innermost line of the project at which a coroutine waits, or ""."""
     line = ""

@@ -81,6 +81,13 @@ class Closure(NamedTuple):
     context: Context
 
 
+class Annotation(NamedTuple):
+    """An agent's description of a step (`graft.agent_notes`). It is recorded, but does not identify the call."""
+
+    labels: tuple[tuple[str, str], ...]
+    note: str
+
+
 class Undo(NamedTuple):
     """The compensation of a step."""
 
@@ -121,6 +128,8 @@ class StepSpec:
 
     # True if a call that another release of an app has recorded matches this one whatever its arguments were.
     arguments_may_change: bool = False
+
+    annotation: Annotation | None = None
 
     @property
     def allows_pickle(self) -> bool:

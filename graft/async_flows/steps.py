@@ -11,7 +11,7 @@ import types
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final, NoReturn, Self
 
-from graft.async_flows import interpreter
+from graft.async_flows import current, interpreter
 from graft.async_flows.cancellation import CancelStatus, cancelled_error
 from graft.async_flows.exceptions import with_origin
 from graft.async_flows.loop import StepWaiter, Task
@@ -142,7 +142,9 @@ class Step(FlowAwaitable):
 
 def prepare_call(loop: StepLoop, spec: StepSpec) -> StepCall | Sleep:
     """Return the call for a step, with its arguments encoded. It has not started."""
-    line = loop.user_line()
+    spec.annotation = current.annotation.get()
+    # The lines inside an agent's library would mean nothing to a user.
+    line = loop.user_line() if spec.annotation is None else loop.project_line()
     if spec.is_plain_sleep and spec.payload is not None:
         return Sleep(line=line, spec=spec, delay=Delay(to_seconds(spec.payload)))
     loop.allows_pickle |= spec.allows_pickle

@@ -105,6 +105,7 @@ def template_of(
         version_of(None if spec.undo is None else spec.undo.function),
         fingerprint((spec.name, spec.options, spec.payload, spec.undo, list(spec.arguments), spec.expressions)),
         fingerprint((inherited, secrets)),
+        spec.annotation and spec.annotation.labels,
         base,
         recorder,
         app,
@@ -183,6 +184,8 @@ class _Compilation:
         plan = compiled.plan
         node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
         node = evolve(node, check=self._complete(node.check, spec.trees()), undo=self._complete(node.undo, {}))
+        if spec.annotation is not None:
+            node = evolve(node, labels=tuple(sorted(dict(node.labels + spec.annotation.labels).items())))
         root = evolve(plan.root, nodes=(node,), outputs=None)
         plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
         if self._app is not None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from attrs import evolve
 
+from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
 from graft.api.deployments import ScheduleView
 from graft.api.resources import CachedView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
@@ -438,6 +439,9 @@ class RunReader:
             node, lookup, *_ = UndoInputs(self._view, self._values).restore(run, key, node)
         inputs = evaluate_inputs(node, lookup) if is_leaf else NO_INPUTS
         result = StepResult(step.status, out, self.map_items(run_id, path), inputs, "", step.state_update or None)
+        if AGENT_LABEL in dict(node.labels) and scope.is_call(step.ordinal):
+            note = self._values.arguments.read(*key).get(NOTE_ARGUMENT)
+            result = evolve(result, note=note if isinstance(note, str) else "")
         if node.cache is None:
             return result
         cached, path = results_to_compare(self._view, self._name_of(scope, node)), self._paths.path(*key)

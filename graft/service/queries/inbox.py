@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from graft.agent_notes import AGENT_LABEL
 from graft.api.runs import END_CURSOR, InboxItem
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import display_reason
@@ -122,6 +123,13 @@ def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step
     return InboxItem(run.id, run.name, path, "no_worker", text, since)
 
 
+def _has_run_agent(values: Values, step: Step) -> bool:
+    """Return whether the async flow that has called a step has also run an agent."""
+    journal = values.graph(values.scope(step.run, step.scope)).journal
+    templates = () if journal is None else journal.templates.values()
+    return any(AGENT_LABEL in dict(template.plan.root.nodes[0].labels) for template in templates)
+
+
 def waiting_steps(
     view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
 ) -> Iterator[InboxItem]:
@@ -152,6 +160,7 @@ def waiting_steps(
                     step.wake + offset if step.wake else None,
                     {field.name: render_type(field.type) for field in wait.fields},
                     wait.by,
+                    has_conversation=_has_run_agent(values, step),
                 )
             elif step.reason.startswith(SIGNAL + REQUEST_PREFIX):
                 continue  # it has no webhook, and a caller repeats a request that was lost

@@ -210,7 +210,7 @@ class StepView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ..., parks_run: bool = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies")
+    __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies", "note")
     class DependenciesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -225,6 +225,7 @@ class StepResult(_message.Message):
     WHY_RAN_FIELD_NUMBER: _ClassVar[int]
     GAVE_FIELD_NUMBER: _ClassVar[int]
     DEPENDENCIES_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
     status: str
     out: bytes
     items: MapView
@@ -232,7 +233,8 @@ class StepResult(_message.Message):
     why_ran: str
     gave: bytes
     dependencies: _containers.ScalarMap[str, str]
-    def __init__(self, status: _Optional[str] = ..., out: _Optional[bytes] = ..., items: _Optional[_Union[MapView, _Mapping]] = ..., inputs: _Optional[_Union[Inputs, _Mapping]] = ..., why_ran: _Optional[str] = ..., gave: _Optional[bytes] = ..., dependencies: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    note: str
+    def __init__(self, status: _Optional[str] = ..., out: _Optional[bytes] = ..., items: _Optional[_Union[MapView, _Mapping]] = ..., inputs: _Optional[_Union[Inputs, _Mapping]] = ..., why_ran: _Optional[str] = ..., gave: _Optional[bytes] = ..., dependencies: _Optional[_Mapping[str, str]] = ..., note: _Optional[str] = ...) -> None: ...
 
 class StepProgress(_message.Message):
     __slots__ = ("path", "text", "at")
@@ -896,7 +898,7 @@ class TrialInput(_message.Message):
     def __init__(self, function: _Optional[_Union[NeededFunction, _Mapping]] = ..., variables: _Optional[bytes] = ..., hidden: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class InboxItem(_message.Message):
-    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run")
+    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run", "has_conversation")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -917,6 +919,7 @@ class InboxItem(_message.Message):
     LOST_SIGNAL_FIELD_NUMBER: _ClassVar[int]
     RETURNS_FIELD_NUMBER: _ClassVar[int]
     PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
+    HAS_CONVERSATION_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     path: str
@@ -930,7 +933,8 @@ class InboxItem(_message.Message):
     lost_signal: str
     returns: str
     parks_run: bool
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ...) -> None: ...
+    has_conversation: bool
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ...) -> None: ...
 
 class ArtifactView(_message.Message):
     __slots__ = ("path", "name", "size", "sha256", "mode")

@@ -21,6 +21,7 @@ from graft.api.inspection import (
     SampleQuery,
 )
 from graft.api.protocol import RunReader
+from graft.app.analysis.inspection.agent_steps import has_conversation
 from graft.app.analysis.inspection.flows import read_grid, read_trends
 from graft.app.analysis.inspection.records import (
     EventList,
@@ -72,6 +73,7 @@ async def get_run(reader: RunReader, run_id: str) -> RunDetail:
 async def _read_detail(reader: RunReader, outline: RunOutline) -> RunDetail:
     versions = await read_versions(reader, outline.view)
     detail = evolve(run_detail(outline, now_ms()), version=versions.own, current_version=versions.current)
+    detail = evolve(detail, has_conversation=await has_conversation(reader, outline.view))
     if is_upgradable(outline.view) and (versions.can_upgrade or versions.new_release):
         return evolve(detail, operations=(*detail.operations, "upgrade"))
     return detail

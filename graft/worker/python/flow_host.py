@@ -203,7 +203,10 @@ class FlowHost(Services):
         return self._secret_params.get(value)
 
     def has_secret(self, data: bytes) -> bool:
-        return self._attempt.redact_result(data) != data
+        return self.redact(data) != data
+
+    def redact(self, data: bytes) -> bytes:
+        return self._attempt.redact_result(data)
 
     def encode(self, value: object, allows_pickle: bool, substitute: Substitute | None = None) -> Any:
         version = self.execution.loop.history_version

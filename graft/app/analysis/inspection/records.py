@@ -50,6 +50,7 @@ class RunDetail:
         is_parked: True if its code cannot replay or continue it. `status` is then usually `waiting`.
         is_async: True if its flow is an async function, and False if it is a DAG.
         dismissed: If its failure was dismissed, the user and their note. Otherwise "".
+        has_conversation: True if its recent steps include those of an agent.
         version: The deployed version that it uses, if that is a stored one.
         current_version: The current version of its flow, if that is deployed.
     """
@@ -90,6 +91,7 @@ class RunDetail:
     dismissed: str
     is_parked: bool
     is_async: bool
+    has_conversation: bool = False
     version: int | None = None
     current_version: int | None = None
 

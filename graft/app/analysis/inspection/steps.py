@@ -16,6 +16,7 @@ from graft.api.protocol import RunReader
 from graft.api.runs import NO_INPUTS, EventView, StepResult, StepView
 from graft.api.timestamps import iso
 from graft.app.analysis.causes import Cause, find_causes, upstream_causes
+from graft.app.analysis.inspection.agent_steps import agent_of, describe_inline_step, inline_inputs, is_inline, role_of
 from graft.app.analysis.inspection.logs import read_log_page
 from graft.app.analysis.inspection.records import ItemList, StepDetail
 from graft.app.analysis.inspection.timeline import MAX_ATTEMPTS, read_events
@@ -59,11 +60,22 @@ async def read_step(reader: RunReader, run_id: str, path: str, at: int | None = 
     causes = [*find_causes(tree, latest or step, events, run_events=run_events), *upstream_causes(tree, step)]
     if step.has_out and result is not None and result.why_ran:
         causes.append(Cause("cache", result.why_ran))
+    described = tree.describe(step)
+    summary = "" if node is None else describe_node(node)
+    shown_inputs = inputs.values
+    if node is not None and is_inline(node):
+        # Its target is a placeholder, and the key of an agent's step consists of hashes.
+        role = role_of(node, result)
+        summary = describe_inline_step(node, role)
+        shown_inputs = inline_inputs(role, result)
+        if role is not None and not agent_of(node):
+            # An earlier release has recorded a line of pydantic-ai.
+            described = evolve(described, line="")
     return StepDetail(
-        step=tree.describe(step),
+        step=described,
         doc="" if node is None else node.doc,
-        summary="" if node is None else describe_node(node),
-        inputs=inputs.values,
+        summary=summary,
+        inputs=shown_inputs,
         unknown_inputs=inputs.unknown,
         has_output=latest is not None and step.has_out,
         output=output,
