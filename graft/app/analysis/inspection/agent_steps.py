@@ -1,10 +1,12 @@
 """Recognition of the steps of agents, by what their integration has recorded (`graft.agent_notes`).
 
-The steps of earlier releases have no labels. They are recognized by the envelope around their results.
+The steps of earlier releases have no labels. They are recognized by the envelope around their results, or else
+by the form of the key that the integration gave them.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
@@ -22,6 +24,7 @@ from graft.plan.tags import displayed
 
 MAX_PROBES: Final = 3  # results that are read to find an agent without labels
 
+_PROMPT_HASH: Final = re.compile("[0-9a-f]{12}")
 _ACTIONS: Final = {"model": "model call", "tool": "tool call", "support": "supporting call"}
 
 
@@ -71,10 +74,13 @@ def role_of(node: Node, result: StepResult | None) -> str | None:
     if result is None or not is_inline(node) or "turn" not in key:
         return None
     output = output_of(result)
+    # A step that has no result yet, or a large or a supplied one, has only its key to show for it.
+    if not (is_envelope(output) or _PROMPT_HASH.fullmatch(str(key.get("prompt")))):
+        return None
     if key.keys() >= {"args", "id"}:
         return "tool"
     if not is_envelope(output):
-        return "model" if key.keys() == {"turn", "prompt"} else None
+        return "model"
     return "support" if response_parts(output[ENVELOPE_KEY]) is None else "model"
 
 
