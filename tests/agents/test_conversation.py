@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from typing import Annotated
 
 import pytest
 import trio
@@ -10,9 +11,10 @@ from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 
 import graft
-from graft import Retry, Secret, approval, flow, task
+from graft import Param, Retry, approval, flow, task
 from graft.pydantic_ai import GraftDurability
 from tests.agents.sites import crash, local, probe, steady_clock  # noqa: F401
+from tests.async_flows.test_interaction import allow_secret_params
 from tests.support.web_api import Api
 
 # ruff: noqa: F811
@@ -150,12 +152,13 @@ async def test_a_restart_says_that_earlier_messages_are_missing(local, api):
 
 
 @flow
-async def confide(token: Secret):
-    await probe.values["shop"].run(f"use {token}, " + "x" * 19_985 + token)
+async def confide(token: Annotated[str, Param(secret=True)]):
+    await probe.values["shop"].run(f"use {token}, " + "x" * 19_972 + token)
 
 
 async def test_a_secret_in_a_prompt_is_not_stored(local, api):
     scripted()
+    allow_secret_params(local)
     await local.start(confide, token="hunter2-hunter2")
     assert (await local.end()).error is None
     assert "hunt" not in (await api.service.step("r", "shop_model")).note

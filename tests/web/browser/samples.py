@@ -8,6 +8,7 @@ from tests.support.forking import graft_command
 from tests.support.waiting import until_sync
 
 FLOWS = Path(__file__).with_name("flows")
+SUPPORT_AGENT = Path(__file__).with_name("run_flows") / "support_agent.py"
 
 
 def deploy(flow, *options):

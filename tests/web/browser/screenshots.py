@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, THEMES, Ui, open_browser, open_page, wait_until_loaded
-from tests.web.browser.samples import deploy_invoice, deploy_samples, park_invoice, run_until
+from tests.web.browser.samples import SUPPORT_AGENT, deploy, deploy_invoice, deploy_samples, park_invoice, run_until
 
 # Name -> the path, then any buttons to click.
 PAGES = {
@@ -27,6 +27,7 @@ PAGES = {
     "run": ["/run/sales-2026-03-30/step/validate"],
     "parked": ["/run/invoice-7"],
     "upgrade": ["/run/invoice-7", "Upgrade"],
+    "conversation": ["/run/ticket-31/conversation"],
     "inbox": ["/inbox"],
     "cluster": ["/cluster"],
     "jump": ["/", "Jump to"],
@@ -69,6 +70,8 @@ def main():
         ui = Ui(cluster.urls["a"], "", browser.new_context())
         ui.post("/session", token=cluster.token)
         start_runs(ui)
+        deploy(SUPPORT_AGENT, "--server", cluster.servers)
+        run_until(ui, "waiting", "support", "ticket-31")
         deploy_invoice(Path(scratch), "--server", cluster.servers)
         park_invoice(ui, Path(scratch), "--server", cluster.servers)
         deploy_invoice(Path(scratch), "--server", cluster.servers, currency="'EUR'")

@@ -3,6 +3,7 @@ import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Time, type Tone } from "../components";
 import { Linked } from "../lib/links";
+import { runUrl } from "../lib/urls";
 import "./inbox.css";
 import { ResponseButtons } from "./ResponseButtons";
 import { subjectOf } from "./subject";
@@ -43,6 +44,11 @@ function Entry({ item }: { item: Item }) {
           <Link className="link" to={subject.url}>
             {subject.name}
           </Link>
+          {item.has_conversation && (
+            <Link className="link" to={`${runUrl(item.run_id)}/conversation`}>
+              Read the conversation
+            </Link>
+          )}
           <Time at={item.since} />
           {!!item.until && (
             <span>

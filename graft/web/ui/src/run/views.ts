@@ -1,6 +1,7 @@
 /** The tabs of the run page. */
 
 import type { ComponentType } from "react";
+import { ConversationView } from "./conversation/ConversationView";
 import { DetailsView } from "./DetailsView";
 import { EventsView } from "./EventsView";
 import { takesRequests } from "./exchanges/names";
@@ -24,6 +25,7 @@ export interface View {
 
 const VIEWS: View[] = [
   { id: "graph", label: "Graph", component: GraphView },
+  { id: "conversation", label: "Conversation", component: ConversationView, when: (run) => run.has_conversation },
   { id: "timeline", label: "Timeline", component: TimelineView },
   { id: "requests", label: "Requests", component: RequestsView, when: (run) => run.is_async || takesRequests(run) },
   { id: "stream", label: "Stream", component: StreamView, when: (run) => run.is_async },

@@ -61,7 +61,17 @@ function Truncation({ entry }: { entry: Entry }) {
   );
 }
 
-function EntryView({ item, inbox, thread, isNested }: { item: Item; inbox: Inbox; thread?: string; isNested: boolean }) {
+function EntryView({
+  item,
+  inbox,
+  thread,
+  isNested,
+}: {
+  item: Item;
+  inbox: Inbox;
+  thread?: string;
+  isNested: boolean;
+}) {
   const { href, step } = useRunLocation();
   const { entry, children } = item;
   const [label, tone, Icon] = LOOKS[entry.error ? "tool_error" : entry.kind];
@@ -110,7 +120,13 @@ export function Entries({ items, inbox, isNested = false }: { items: Item[]; inb
   return (
     <ol className="conversation-entries">
       {items.map((item) => (
-        <EntryView key={item.key} item={item} inbox={inbox} thread={threads.get(item.entry.thread)} isNested={isNested} />
+        <EntryView
+          key={item.key}
+          item={item}
+          inbox={inbox}
+          thread={threads.get(item.entry.thread)}
+          isNested={isNested}
+        />
       ))}
     </ol>
   );
