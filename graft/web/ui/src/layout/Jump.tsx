@@ -20,11 +20,11 @@ function useDestinations(text: string) {
   const search = useRuns({ search: WORD.test(settled) ? settled : "", limit: MAX_MATCHES });
   // Enter opens the first destination, so the matches of an earlier text must not stay listed.
   const isCurrent = settled === text && WORD.test(text) && !search.isPlaceholderData;
-  const matches = [
+  const found = [
     ...byPrefix.filter((run) => run.run_id.startsWith(text)),
     ...((isCurrent && search.data?.items) || []),
   ];
-  const runs = [...new Map(matches.map((run) => [run.run_id, run])).values()];
+  const runs = [...new Map(found.map((run) => [run.run_id, run])).values()];
   return [
     ...flows
       .filter(matches)
