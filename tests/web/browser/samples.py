@@ -26,6 +26,13 @@ def deploy_samples(directory, *options):
     deploy(release, *options)
 
 
+def deploy_order(directory, *options):
+    """Deploy a copy of the flow `order`, which waits for a request."""
+    (directory / "order").mkdir()
+    flow = shutil.copy(FLOWS.with_name("run_flows") / "order.py", directory / "order")
+    deploy(f"{flow}:order", *options)
+
+
 def wait_for_status(ui, run_id, status):
     until_sync(lambda: ui.get("/runs", prefix=run_id, status=status)["items"])
 

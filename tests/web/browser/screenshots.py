@@ -10,7 +10,15 @@ from pathlib import Path
 
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, THEMES, Ui, open_browser, open_page, wait_until_loaded
-from tests.web.browser.samples import SUPPORT_AGENT, deploy, deploy_invoice, deploy_samples, park_invoice, run_until
+from tests.web.browser.samples import (
+    SUPPORT_AGENT,
+    deploy,
+    deploy_invoice,
+    deploy_order,
+    deploy_samples,
+    park_invoice,
+    run_until,
+)
 
 # Name -> the path, then any buttons to click.
 PAGES = {
@@ -28,6 +36,10 @@ PAGES = {
     "parked": ["/run/invoice-7"],
     "upgrade": ["/run/invoice-7", "Upgrade"],
     "conversation": ["/run/ticket-31/conversation"],
+    "requests": ["/run/checkout-a/requests"],
+    "send-request": ["/run/checkout-a", "Send request"],
+    "stream": ["/run/checkout-a/stream"],
+    "started": ["/run/checkout-a/started"],
     "inbox": ["/inbox"],
     "cluster": ["/cluster"],
     "jump": ["/", "Jump to"],
@@ -70,6 +82,8 @@ def main():
         ui = Ui(cluster.urls["a"], "", browser.new_context())
         ui.post("/session", token=cluster.token)
         start_runs(ui)
+        deploy_order(Path(scratch), "--server", cluster.servers)
+        run_until(ui, "waiting", "order", "checkout-a", number=10482)
         deploy(SUPPORT_AGENT, "--server", cluster.servers)
         run_until(ui, "waiting", "support", "ticket-31")
         deploy_invoice(Path(scratch), "--server", cluster.servers)
