@@ -106,6 +106,7 @@ class OutlineQuery(Inspection[RunOutline]):
         path: Read only this step's descendants, its ancestors and their sibling nodes.
         at: Return the statuses as of this event. Results and errors have no history, and are omitted.
         with_items: List the items of small maps and loops.
+        brief: Of an async flow's finished calls, list only those that affect the run's counts or signals.
     """
 
     name = "outline"
@@ -115,6 +116,7 @@ class OutlineQuery(Inspection[RunOutline]):
     path: str = ""
     at: int | None = None
     with_items: bool = False
+    brief: bool = False
 
 
 @frozen
@@ -144,6 +146,119 @@ class ItemQuery(Inspection[ItemSlice]):
     start: int = 0
     limit: int = MAX_PAGE
     slowest: bool = False
+
+
+@frozen
+class CallRow:
+    """A step that an async flow has called.
+
+    Attributes:
+        line: The source location of the call, as `file:number`.
+        arguments: An abbreviation of its arguments.
+        took_ms: Its duration, once it has finished.
+        due_at: When its timer fires.
+        other_run: The run that it has started, messaged or waited for, or "".
+        is_async_flow: True if it is an async sub-flow that has started, whose calls are listed under its path.
+        is_deadline: True if it is the timer of a timeout.
+        failures: The number of failed steps inside it. Without any, it is 1 if the step itself failed.
+        undo_status: The status of the step that undoes it, or "".
+    """
+
+    path: str
+    kind: str
+    status: str
+    reason: str
+    line: str
+    arguments: str
+    attempt: int
+    started_at: int | None
+    took_ms: int | None
+    due_at: int | None
+    other_run: str
+    is_async_flow: bool
+    is_deadline: bool
+    failures: int
+    undo_status: str
+
+
+@frozen
+class CallLoop:
+    """The calls from the position `start` up to `end`, which keep coming from the same source lines.
+
+    Attributes:
+        names: The first names of what it calls. `other_names` counts the rest.
+        line: The source location of its most frequent call.
+        failures: The number of failed steps in it.
+        unfinished: The number of its unfinished calls, the first of which are in `current`.
+    """
+
+    start: int
+    end: int
+    names: tuple[str, ...]
+    other_names: int
+    line: str
+    failures: int
+    unfinished: int
+    current: tuple[CallRow, ...]
+
+
+@frozen
+class CallEntry:
+    """Either a call or a loop."""
+
+    call: CallRow | None = None
+    loop: CallLoop | None = None
+
+
+@frozen
+class CallSlice:
+    """A page of the calls that an async flow has made since its last restart, oldest first.
+
+    Attributes:
+        earlier: The `before` of the previous page, if there is one.
+        later: The `after` of the next page, if there is one.
+        total: The number of all its calls, which `counts` has by status.
+        failures: The number of failed steps, including caught ones and those in sub-flows and maps.
+        restarts: The number of times that it has called `graft.restart`.
+        current: Up to 20 unfinished calls, including those of async sub-flows.
+    """
+
+    entries: tuple[CallEntry, ...] = ()
+    earlier: int | None = None
+    later: int | None = None
+    total: int = 0
+    counts: dict[str, int] = field(factory=dict)
+    failures: int = 0
+    restarts: int = 0
+    current: tuple[CallRow, ...] = ()
+
+
+@frozen
+class CallQuery(Inspection[CallSlice]):
+    """A query for the calls of an async run, or of its async sub-flow at `path`. By default, it selects the latest.
+
+    Loops are folded unless `search`, `failed` or `end` is given.
+
+    Attributes:
+        search: Text that the name, the arguments or the source location must contain, in any case.
+        failed: Match only the calls that failed or contain a failure.
+        start: Match only the positions from this one up to `end`, such as those of a loop.
+        before: Select the last matches before this position.
+        after: Select the first matches from this position on.
+    """
+
+    name = "calls"
+    result = CallSlice
+
+    run_id: str
+    path: str = ""
+    search: str = ""
+    failed: bool = False
+    start: int = 0
+    end: int | None = None
+    before: int | None = None
+    after: int | None = None
+    limit: int = MAX_PAGE
 
 
 @frozen
@@ -306,6 +421,7 @@ INSPECTIONS: Final[Mapping[str, type]] = {
     for query in (
         OutlineQuery,
         ItemQuery,
+        CallQuery,
         EventQuery,
         SampleQuery,
         AssessmentQuery,
@@ -479,6 +595,7 @@ class TrialInput:
 RECORDS: Final[tuple[type, ...]] = (
     *INSPECTIONS.values(),
     *(RunOutline, ItemCounts, ItemSlice, EventSlice),
+    *(CallSlice, CallEntry, CallLoop, CallRow),
     *(RunAssessment, Anomaly, RetryEffect),
     *(RequestView, RequestSlice, StartedSlice),
     *(LogQuery, LogPosition, LogSlice, LocatedLine),

@@ -14,7 +14,7 @@ from graft.app.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_de
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
-from graft.service.queries.history import history_of, replay_unapplied
+from graft.service.queries.history import RunReader, history_of, replay_unapplied
 from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
 
 if TYPE_CHECKING:
@@ -41,6 +41,9 @@ class SharedReads:
         self._writes_started = self._writes_finished = self._writes_flushed = 0
         self._replay: tuple[Engine, Overlay] | None = None
         self._replay_key: object = None
+        # The reader whose caches the others share, and the state of the directory for which those are valid.
+        self._first_reader: RunReader | None = None
+        self._cache_key: object = None
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -62,7 +65,17 @@ class SharedReads:
                 await self._wait_for_flush(store)
             with history_of(Path(self._data), store, self._current_replay(store)) as history:
                 history.expired_by, history.checkpoint = now_ms(), trio.lowlevel.checkpoint
+                self._share_caches(history, store)
                 yield _CooperativeRuns(self._data, history, namespace=self._namespace)
+
+    def _share_caches(self, history: RunReader, store: DiskReader) -> None:
+        """Keep caches between requests for as long as one owner only adds to the state, or nothing changes it."""
+        key = store.owner if store.is_held() else self._replay_key
+        if self._first_reader is not None and key == self._cache_key:
+            history.share_caches(self._first_reader)
+        else:
+            self._first_reader = history
+            self._cache_key = key
 
     async def _wait_for_flush(self, store: DiskReader) -> None:
         finished = self._writes_finished

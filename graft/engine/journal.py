@@ -190,6 +190,7 @@ class Journal:
         "latest",
         "ordinals",
         "patches",
+        "stopped_at",
         "templates",
         "undoable",
     )
@@ -213,6 +214,8 @@ class Journal:
         self.end = first
         # The number of entries that are events, which is the latest position.
         self.events = 0
+        # The position of the first `stop` event, or 0.
+        self.stopped_at = 0
         # The last position that has caused a call or a cancellation among the entries.
         self.acted_at = 0
         # The answers of `graft.patched` among the entries, by name.
@@ -241,6 +244,8 @@ class Journal:
         self.entries.append(entry)
         if entry.kind in EVENTS:
             self.events += 1
+            if entry.kind == "stop" and not self.stopped_at:
+                self.stopped_at = self.events
         elif entry.kind == "call":
             self.acted_at = max(self.acted_at, self.calls[entry.ordinal].call.cause)
         elif entry.kind == "cancel":

@@ -175,9 +175,16 @@ class Runs(RunReader):
         await trio.lowlevel.checkpoint()
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
-        """Return a lazy, unsorted iterator, since a wide map has many steps and readers need few of them."""
+        """Yield the live steps lazily and unsorted, since a wide map has many and readers need few of them."""
         state = self._host.engine.state
-        return (state.steps[key] for key in state.keys_of_run.get(run.no, ()) if len(key) == 3)
+        scopes = [0]
+        while scopes:
+            scope = scopes.pop()
+            for ordinal in state.children.get((run.no, scope), ()):
+                step = state.steps[run.no, scope, ordinal]
+                yield step
+                if step.child != NONE:
+                    scopes.append(step.child)
 
     def _inbox_candidates(self) -> Iterable[Step]:
         state = self._host.engine.state

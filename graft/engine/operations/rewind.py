@@ -134,10 +134,7 @@ def _finish_events(ordinals: Iterable[int], later: list[Entry], clock: int) -> l
 
 def ending_position(journal: Journal, failed_at: int) -> int:
     """Return the position of the first event that failed or cancelled a flow, or 0 if no event did."""
-    for position, event in _events(journal):
-        if position == failed_at or event.kind == "stop":
-            return position
-    return failed_at
+    return min(filter(None, (journal.stopped_at, failed_at)), default=0)
 
 
 def is_cleanup(call: Call, ending: int) -> bool:

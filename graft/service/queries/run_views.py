@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -274,6 +274,8 @@ class TreeBuilder:
         self._templates: dict[int, Plan] = {}
         self.scopes: dict[int, Scope] = {}
         self._steps: dict[int, dict[int, Step]] = {}
+        # For some async scopes, a number that orders each call, which saves a scan of the journal.
+        self.call_ranks: dict[int, Mapping[int, int]] = {}
         self.counts: dict[str, int] = {}
         self._meta = view.meta()
         self.live: Iterable[Step] = ()  # a superset of the live steps
@@ -411,14 +413,14 @@ class TreeBuilder:
             names = map_view(self._values, self._run, mapped).names if steps and mapped.kind == "map" else ()
             node = graph.nodes[scope.node]
             return (
-                *(self._step(scope, node, steps[i], names[i] if i < len(names) else "") for i in sorted(steps)),
+                *(self.step_view(scope, node, steps[i], names[i] if i < len(names) else "") for i in sorted(steps)),
                 *undone,
             )
         views = [
             tuple(
                 self._unstarted_step(scope, graph.nodes[i], i)
                 if i not in steps
-                else self._step(scope, graph.nodes[i], steps[i])
+                else self.step_view(scope, graph.nodes[i], steps[i])
                 for i in ordinals
                 if i in steps or scope.of == NONE or scope.status != "ended"
             )
@@ -432,7 +434,11 @@ class TreeBuilder:
         ending = ending_position(journal, scope.history.failed_at if scope.history else 0)
         prefix = self._paths.path(scope.run, scope.no, NONE)
         prefix += "/" * bool(prefix)
-        for ordinal in dict.fromkeys(journal.order()):
+        if (ranks := self.call_ranks.get(scope.no)) is not None:
+            order = sorted((i for i in steps if i in ranks and i in journal.calls), key=ranks.__getitem__)
+        else:
+            order = journal.order()
+        for ordinal in dict.fromkeys(order):
             step, call = steps.get(ordinal), journal.calls[ordinal].call
             if step is None or (call.is_timeout and step.status == "cancelled"):
                 continue
@@ -442,7 +448,7 @@ class TreeBuilder:
             nurseries = call.nursery.split()[: -1 if len(call.nursery) == MAX_TEXT else None]  # the last may be cut off
             unwinds = ending > 0 and is_cleanup(call, ending)
             view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, unwinds)
-            yield self._step(scope, template.blocks[0].nodes[0], step, call=view)
+            yield self.step_view(scope, template.blocks[0].nodes[0], step, call=view)
 
     def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
         """Describe a node that has no step: pending, or cancelled if its scope has finished."""
@@ -451,7 +457,8 @@ class TreeBuilder:
         self._count(status)
         return StepView(path, node.name, node.kind, status, reason=reason)
 
-    def _step(self, scope: Scope, node: Node, step: Step, item: str = "", call: CallView | None = None) -> StepView:
+    def step_view(self, scope: Scope, node: Node, step: Step, item: str = "", call: CallView | None = None) -> StepView:
+        """Describe a step, with those of its children that were read."""
         if _is_expired(step, self._wall):
             reason = f"expired; `on_timeout` applies when the run continues (`graft resume {self._run.id}`)"
             step = replace(step, status="timed_out", reason=reason, ended_wall=step.wake + self._meta.clock_offset)

@@ -28,6 +28,7 @@ from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt
 from graft.transport.proto.records_pb2 import OutlineQuery as OutlineQuery
 from graft.transport.proto.records_pb2 import ItemQuery as ItemQuery
+from graft.transport.proto.records_pb2 import CallQuery as CallQuery
 from graft.transport.proto.records_pb2 import EventQuery as EventQuery
 from graft.transport.proto.records_pb2 import SampleQuery as SampleQuery
 from graft.transport.proto.records_pb2 import AssessmentQuery as AssessmentQuery
@@ -38,6 +39,10 @@ from graft.transport.proto.records_pb2 import RunOutline as RunOutline
 from graft.transport.proto.records_pb2 import ItemCounts as ItemCounts
 from graft.transport.proto.records_pb2 import ItemSlice as ItemSlice
 from graft.transport.proto.records_pb2 import EventSlice as EventSlice
+from graft.transport.proto.records_pb2 import CallSlice as CallSlice
+from graft.transport.proto.records_pb2 import CallEntry as CallEntry
+from graft.transport.proto.records_pb2 import CallLoop as CallLoop
+from graft.transport.proto.records_pb2 import CallRow as CallRow
 from graft.transport.proto.records_pb2 import RunAssessment as RunAssessment
 from graft.transport.proto.records_pb2 import Anomaly as Anomaly
 from graft.transport.proto.records_pb2 import RetryEffect as RetryEffect
@@ -514,12 +519,13 @@ class LogSliceRequest(_message.Message):
     def __init__(self, query: _Optional[_Union[_records_pb2.LogQuery, _Mapping]] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("read", "outline", "items", "events", "sample", "assessment", "retry", "requests", "started")
+    __slots__ = ("read", "outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started")
     READ_FIELD_NUMBER: _ClassVar[int]
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
@@ -529,18 +535,20 @@ class InspectRequest(_message.Message):
     items: _records_pb2.ItemQuery
     events: _records_pb2.EventQuery
     sample: _records_pb2.SampleQuery
+    calls: _records_pb2.CallQuery
     assessment: _records_pb2.AssessmentQuery
     retry: _records_pb2.RetryQuery
     requests: _records_pb2.RequestQuery
     started: _records_pb2.StartedQuery
-    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestQuery, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedQuery, _Mapping]] = ...) -> None: ...
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., outline: _Optional[_Union[_records_pb2.OutlineQuery, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemQuery, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventQuery, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.SampleQuery, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallQuery, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.AssessmentQuery, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryQuery, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestQuery, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedQuery, _Mapping]] = ...) -> None: ...
 
 class InspectReply(_message.Message):
-    __slots__ = ("outline", "items", "events", "sample", "assessment", "retry", "requests", "started")
+    __slots__ = ("outline", "items", "events", "sample", "calls", "assessment", "retry", "requests", "started")
     OUTLINE_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
     ASSESSMENT_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
@@ -549,11 +557,12 @@ class InspectReply(_message.Message):
     items: _records_pb2.ItemSlice
     events: _records_pb2.EventSlice
     sample: _records_pb2.EventSlice
+    calls: _records_pb2.CallSlice
     assessment: _records_pb2.RunAssessment
     retry: _records_pb2.RetryEffect
     requests: _records_pb2.RequestSlice
     started: _records_pb2.StartedSlice
-    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestSlice, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedSlice, _Mapping]] = ...) -> None: ...
+    def __init__(self, outline: _Optional[_Union[_records_pb2.RunOutline, _Mapping]] = ..., items: _Optional[_Union[_records_pb2.ItemSlice, _Mapping]] = ..., events: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., sample: _Optional[_Union[_records_pb2.EventSlice, _Mapping]] = ..., calls: _Optional[_Union[_records_pb2.CallSlice, _Mapping]] = ..., assessment: _Optional[_Union[_records_pb2.RunAssessment, _Mapping]] = ..., retry: _Optional[_Union[_records_pb2.RetryEffect, _Mapping]] = ..., requests: _Optional[_Union[_records_pb2.RequestSlice, _Mapping]] = ..., started: _Optional[_Union[_records_pb2.StartedSlice, _Mapping]] = ...) -> None: ...
 
 class ArtifactsRequest(_message.Message):
     __slots__ = ("run_id", "read")

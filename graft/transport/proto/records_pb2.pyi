@@ -538,16 +538,18 @@ class Receipt(_message.Message):
     def __init__(self, fingerprint: _Optional[str] = ..., request_id: _Optional[str] = ..., response: _Optional[bytes] = ...) -> None: ...
 
 class OutlineQuery(_message.Message):
-    __slots__ = ("run_id", "path", "at", "with_items")
+    __slots__ = ("run_id", "path", "at", "with_items", "brief")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     AT_FIELD_NUMBER: _ClassVar[int]
     WITH_ITEMS_FIELD_NUMBER: _ClassVar[int]
+    BRIEF_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     at: int
     with_items: bool
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: bool = ...) -> None: ...
+    brief: bool
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., with_items: bool = ..., brief: bool = ...) -> None: ...
 
 class ItemQuery(_message.Message):
     __slots__ = ("run_id", "path", "at", "status", "search", "start", "limit", "slowest")
@@ -568,6 +570,28 @@ class ItemQuery(_message.Message):
     limit: int
     slowest: bool
     def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., status: _Optional[str] = ..., search: _Optional[str] = ..., start: _Optional[int] = ..., limit: _Optional[int] = ..., slowest: bool = ...) -> None: ...
+
+class CallQuery(_message.Message):
+    __slots__ = ("run_id", "path", "search", "failed", "start", "end", "before", "after", "limit")
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    run_id: str
+    path: str
+    search: str
+    failed: bool
+    start: int
+    end: int
+    before: int
+    after: int
+    limit: int
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., search: _Optional[str] = ..., failed: bool = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class EventQuery(_message.Message):
     __slots__ = ("run_id", "paths", "what", "search", "cursor", "reverse", "limit")
@@ -681,6 +705,95 @@ class EventSlice(_message.Message):
     has_more: bool
     total: int
     def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: bool = ..., total: _Optional[int] = ...) -> None: ...
+
+class CallSlice(_message.Message):
+    __slots__ = ("entries", "earlier", "later", "total", "counts", "failures", "restarts", "current")
+    class CountsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_FIELD_NUMBER: _ClassVar[int]
+    LATER_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    RESTARTS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[CallEntry]
+    earlier: int
+    later: int
+    total: int
+    counts: _containers.ScalarMap[str, int]
+    failures: int
+    restarts: int
+    current: _containers.RepeatedCompositeFieldContainer[CallRow]
+    def __init__(self, entries: _Optional[_Iterable[_Union[CallEntry, _Mapping]]] = ..., earlier: _Optional[int] = ..., later: _Optional[int] = ..., total: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., failures: _Optional[int] = ..., restarts: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ...) -> None: ...
+
+class CallEntry(_message.Message):
+    __slots__ = ("call", "loop")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    LOOP_FIELD_NUMBER: _ClassVar[int]
+    call: CallRow
+    loop: CallLoop
+    def __init__(self, call: _Optional[_Union[CallRow, _Mapping]] = ..., loop: _Optional[_Union[CallLoop, _Mapping]] = ...) -> None: ...
+
+class CallLoop(_message.Message):
+    __slots__ = ("start", "end", "names", "other_names", "line", "failures", "unfinished", "current")
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    OTHER_NAMES_FIELD_NUMBER: _ClassVar[int]
+    LINE_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    UNFINISHED_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    start: int
+    end: int
+    names: _containers.RepeatedScalarFieldContainer[str]
+    other_names: int
+    line: str
+    failures: int
+    unfinished: int
+    current: _containers.RepeatedCompositeFieldContainer[CallRow]
+    def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., other_names: _Optional[int] = ..., line: _Optional[str] = ..., failures: _Optional[int] = ..., unfinished: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ...) -> None: ...
+
+class CallRow(_message.Message):
+    __slots__ = ("path", "kind", "status", "reason", "line", "arguments", "attempt", "started_at", "took_ms", "due_at", "other_run", "is_async_flow", "is_deadline", "failures", "undo_status")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    LINE_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENTS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_FIELD_NUMBER: _ClassVar[int]
+    TOOK_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_AT_FIELD_NUMBER: _ClassVar[int]
+    OTHER_RUN_FIELD_NUMBER: _ClassVar[int]
+    IS_ASYNC_FLOW_FIELD_NUMBER: _ClassVar[int]
+    IS_DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    UNDO_STATUS_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    kind: str
+    status: str
+    reason: str
+    line: str
+    arguments: str
+    attempt: int
+    started_at: int
+    took_ms: int
+    due_at: int
+    other_run: str
+    is_async_flow: bool
+    is_deadline: bool
+    failures: int
+    undo_status: str
+    def __init__(self, path: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., reason: _Optional[str] = ..., line: _Optional[str] = ..., arguments: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., took_ms: _Optional[int] = ..., due_at: _Optional[int] = ..., other_run: _Optional[str] = ..., is_async_flow: bool = ..., is_deadline: bool = ..., failures: _Optional[int] = ..., undo_status: _Optional[str] = ...) -> None: ...
 
 class RunAssessment(_message.Message):
     __slots__ = ("anomalies", "remaining_ms", "baseline_runs", "is_partial")

@@ -13,6 +13,8 @@ from starlette.responses import Response
 
 from graft.api.inspection import (
     AssessmentQuery,
+    CallQuery,
+    CallSlice,
     EventQuery,
     ItemQuery,
     OutlineQuery,
@@ -52,6 +54,7 @@ from graft.web.routing import Call, Route
 T = TypeVar("T")
 StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
 At = Annotated[int, Meta(ge=0, le=1 << 53, description="The `seq` of an event, to return the state just after it.")]
+Position = Annotated[int, Meta(ge=0, le=1 << 30, description="The position of a call in its flow, from 0.")]
 
 
 def _number(cursor: str) -> int | None:
@@ -67,7 +70,7 @@ async def _coalesce(call: Call, read: Callable[[], Awaitable[T]]) -> T:
 
 async def get_run(reader: RunReader, run_id: str) -> RunDetail:
     """Return the status, params and outputs of a run."""
-    return await _read_detail(reader, await reader.inspect(OutlineQuery(run_id)))
+    return await _read_detail(reader, await reader.inspect(OutlineQuery(run_id, brief=True)))
 
 
 async def _read_detail(reader: RunReader, outline: RunOutline) -> RunDetail:
@@ -107,6 +110,31 @@ async def list_items(
     return await _coalesce(call, lambda: read_items(reader, query))
 
 
+async def list_calls(
+    call: Call,
+    reader: RunReader,
+    run_id: str,
+    path: StepPath = "",
+    search: str = "",
+    failed: bool = False,
+    start: Position = 0,
+    end: Position | None = None,
+    before: Position | None = None,
+    after: Position | None = None,
+    limit: Limit = 50,
+) -> CallSlice:
+    """List the latest steps that an async run, or its async sub-flow at `path`, has called. A loop is one entry.
+
+    Pass a loop's `start` and `end` to list its calls. `search` matches a part of the name, the arguments or the source
+    location, and `failed` the calls that failed or contain a failure. For other pages, pass the response's `earlier`
+    as `before`, or its `later` as `after`.
+    """
+    if before is not None and after is not None:
+        raise UsageError("`before` and `after` exclude each other", hint="pass only one of them")
+    query = CallQuery(run_id, path, search, failed, start, end, before, after, limit)
+    return await _coalesce(call, lambda: reader.inspect(query))
+
+
 async def list_events(
     call: Call,
     reader: RunReader,
@@ -142,18 +170,21 @@ async def get_explanation(call: Call, reader: RunReader, run_id: str) -> Explana
     return await _coalesce(call, lambda: read_explanation(reader, run_id, now_ms()))
 
 
-async def stream_run(call: Call, run_id: str) -> Response:  # noqa: ASYNC124 - handlers are async
-    """Stream the latest state of a run as `update` events. The stream stays open, since a run can be retried."""
+async def stream_run(call: Call, run_id: str, brief: bool = False) -> Response:  # noqa: ASYNC124 - handlers are async
+    """Stream the latest state of a run as `update` events. The stream stays open, since a run can be retried.
+
+    With `brief`, the graph omits most finished calls of async flows.
+    """
 
     async def poll(reader: RunReader, _cursor: str) -> Update:
-        outline = await reader.inspect(OutlineQuery(run_id))
+        outline = await reader.inspect(OutlineQuery(run_id, brief=brief))
         run, graph = await _read_detail(reader, outline), run_graph(outline)
         # Hooks, queue positions and a killed process change the state without an event.
         content = msgspec.json.encode((evolve(run, took_ms=0), [(node.status, node.reason) for node in graph.nodes]))
         cursor = f"{outline.seq}-{blake2b(content, digest_size=6).hexdigest()}"
         return Update(cursor, message("update", cursor, RunUpdate(run, graph)))
 
-    return event_stream(call, poll, lambda _: ("run", run_id))
+    return event_stream(call, poll, lambda _: ("run", run_id, brief))
 
 
 async def stream_events(call: Call, run_id: str, cursor: Cursor = "") -> Response:  # noqa: ASYNC124 - handlers are async
@@ -189,6 +220,7 @@ ROUTES = (
     Route("GET", "/runs/{run_id}/graph", get_graph, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/step", get_step, "Workflows/Step"),
     Route("GET", "/runs/{run_id}/items", list_items, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/calls", list_calls, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/events", list_events, "Workflows/Events"),
     Route("GET", "/runs/{run_id}/history", get_history, "Workflows/Events"),
     Route("GET", "/runs/{run_id}/timeline", get_timeline, "Workflows/Inspect"),

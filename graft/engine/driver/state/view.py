@@ -105,7 +105,7 @@ class StateView:
         self._overlay = overlay
         self._plans = LruCache[str, PlanGraph](CACHED_PLANS)
         self._added = LruCache[tuple[int, int], PlanGraph](CACHED_PLANS)
-        self._journals = LruCache[tuple[int, int, int], Journal](CACHED_PLANS)  # by run, scope and epoch
+        self.journals = LruCache[tuple[int, int, int], Journal](CACHED_PLANS)  # by run, scope and epoch
 
     def get(self, table: str, key: bytes) -> bytes | None:
         if self._overlay is not None:
@@ -328,12 +328,34 @@ class StateView:
             no = scopes.pop()
             scope = self.scope(run, no)
             limit = 1 if scope is not None and scope.kind == "loop" else None  # only the last iteration is live
-            for step in islice(self.steps_in(run, no), limit):
+            steps = None if scope is None else self._unfinished_in_async_flow(scope)
+            for step in islice(self.steps_in(run, no), limit) if steps is None else steps:
                 if step.status in FINAL or step.status == "pending":
                     continue
                 yield step
                 if step.child != NONE:
                     scopes.append(step.child)
+
+    def _unfinished_in_async_flow(self, scope: Scope) -> list[Step] | None:
+        """Return the unfinished steps of a running async flow in reverse, or None if the caller has to scan for them.
+
+        They are usually among its first and its last steps, so this reads from both ends until it has all of them.
+        """
+        if scope.history is None or scope.status != "running":
+            return None
+        start = scope_key(scope.run, scope.no)
+        rows = self.pages("steps", start, scope_key(scope.run, scope.no + 1), group=run_key(scope.run))
+        unfinished: dict[int, Step] = {}
+        for (_, data), later in zip(rows, self.steps_in(scope.run, scope.no), strict=False):
+            earlier: Step = self._decoded("steps", data)
+            for step in (earlier, later):
+                if step.status not in FINAL and not step.earlier:
+                    unfinished[step.ordinal] = step
+            if len(unfinished) >= scope.open or earlier.ordinal >= later.ordinal:
+                break
+        if self.scope(scope.run, scope.no) != scope:  # Another process has written to it in the meantime.
+            return None
+        return [unfinished[ordinal] for ordinal in sorted(unfinished, reverse=True)]
 
     def plan(self, hash: str) -> PlanGraph | None:
         """Return a plan from the cache or the store. A cached plan that no run uses may have been dropped."""
@@ -368,7 +390,7 @@ class StateView:
         if scope is None or scope.history is None:
             return None
         key = (run, no, scope.history.epoch)
-        return self._journals.put(key, self.read_journal(scope, self._journals.get(key)))
+        return self.journals.put(key, self.read_journal(scope, self.journals.get(key)))
 
     def read_journal(self, scope: Scope, known: Journal | None = None) -> Journal:
         """Read a scope's journal, or the rows that a `known` part of it lacks."""

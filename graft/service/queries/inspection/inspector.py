@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 from attrs import evolve
@@ -11,6 +12,7 @@ from attrs import evolve
 from graft.api.inspection import (
     MAX_CALLS,
     MAX_STEPS,
+    CallQuery,
     EventQuery,
     Inspection,
     ItemCounts,
@@ -29,8 +31,11 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import NONE, UNDO, Run, Scope, Step
 from graft.errors import UsageError
+from graft.plan import Node
 from graft.plan.undo_blocks import undo_paths
 from graft.service.queries.artifacts import step_artifacts
+from graft.service.queries.inspection.call_index import CallIndexes, is_met_deadline
+from graft.service.queries.inspection.calls import CallLister
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
 from graft.service.queries.inspection.exchanges import find_requests, find_started
 from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
@@ -41,6 +46,7 @@ from graft.service.queries.waits import WaitInspector
 from graft.statuses import FINAL, NOTHING_TO_UNDO
 
 CACHED_COUNTS: Final = 4096  # of finished scopes
+BRIEF_CALLS: Final = 20  # a brief outline lists all the calls of a flow that has no more
 
 
 class Inspector:
@@ -57,6 +63,7 @@ class Inspector:
         self._view, self._values, self._waits = view, values, waits
         self._summarize, self._checkpoint = summarize, checkpoint
         self._counts = LruCache[tuple[int, int, int], dict[str, int]](CACHED_COUNTS)
+        self.indexes = CallIndexes()
 
     async def inspect(self, run: Run, query: Inspection[Any], expired_by: int) -> Any:
         """Execute a query. Waits that expired by `expired_by` (wall ms) are shown as timed out."""
@@ -71,6 +78,9 @@ class Inspector:
             return await find_requests(state, query, pacer)
         if isinstance(query, StartedQuery):
             return await find_started(state, query, self._summarize, pacer)
+        if isinstance(query, CallQuery):
+            tree = self._new_tree(state, query.path, expired_by)
+            return await CallLister(state, tree, self.indexes, pacer).list_calls(query)
         assert isinstance(query, OutlineQuery | ItemQuery), query
         if query.at is not None:
             state = PastState(self._view, self._values, run)
@@ -94,8 +104,8 @@ class Inspector:
     async def _outline(self, state: RunState, tree: TreeBuilder, query: OutlineQuery, pacer: Pacer) -> RunOutline:
         run, paths = state.run, self._values.paths
         seq = state.seq if isinstance(state, PastState) else last_seq(state)  # first, so that the steps are no older
-        selection = _Selection(state, tree, with_items=query.with_items)
-        step = selection.select(query.path)
+        selection = _Selection(state, tree, query, self.indexes, pacer)
+        step = await selection.select(query.path)
         if isinstance(state, PastState):
             view = evolve(tree.run_view(summary(run)), state={})
         else:
@@ -145,6 +155,10 @@ def _is_undone(state: RunState, path: str) -> bool:
     return any(undo.status == "succeeded" for undo in _undo_steps(state, path))
 
 
+def _has_children(node: Node) -> bool:
+    return node.layer(0) is not None or node.action.opens() is not None
+
+
 class _Selection:
     """The scopes of an outline, which it adds to `tree`.
 
@@ -154,43 +168,58 @@ class _Selection:
         omitted: The number of calls that are left out, by status.
     """
 
-    def __init__(self, state: RunState, tree: TreeBuilder, *, with_items: bool) -> None:
-        self._state, self._tree, self._with_items, self._run = state, tree, with_items, state.run.no
+    def __init__(
+        self, state: RunState, tree: TreeBuilder, query: OutlineQuery, indexes: CallIndexes, pacer: Pacer
+    ) -> None:
+        self._state = state
+        self._tree = tree
+        self._query = query
+        self._indexes = indexes
+        self._pacer = pacer
+        self._run = state.run.no
         self.repeated: list[Scope] = []
         self.collapsed: set[int] = set()
         self.omitted = Counter[str]()
         self.is_truncated = False
 
-    def select(self, path: str) -> Step | None:
+    async def select(self, path: str) -> Step | None:
         """Add the whole run, or a step with its surroundings. Return that step's record, if it has one."""
         if not path:
-            self._add_descendants(0)
+            await self._add_descendants(0)
             return None
         for undo in _undo_steps(self._state, path):
-            self._add_ancestors(undo.scope, undo.ordinal)
+            await self._add_ancestors(undo.scope, undo.ordinal)
             if undo.child != NONE:
-                self._add_descendants(undo.child)
+                await self._add_descendants(undo.child)
         known = path
         while (key := self._state.resolve(known)) is None and known:  # its scope has not been opened
             known = known.rpartition("/")[0]
-        self._add_ancestors(*key or (0, NONE))
+        await self._add_ancestors(*key or (0, NONE))
         step = self._state.step(self._run, *key) if key and known == path else None
         if step is not None and step.child != NONE:
-            self._add_descendants(step.child)
+            await self._add_descendants(step.child)
         return step
 
-    def _add_ancestors(self, no: int, ordinal: int) -> None:
+    async def _add_ancestors(self, no: int, ordinal: int) -> None:
         while no != NONE:
             scope = self._state.scope(self._run, no)
             if scope.node == NONE:
-                self._tree.add(scope, self._steps(scope, ordinal))
+                self._tree.add(scope, await self._steps(scope, ordinal))
             else:
                 self._tree.add(scope, filter(None, [item_step(self._state, scope, ordinal)]))
             no, ordinal = scope.parent_scope, scope.parent_ordinal
 
-    def _steps(self, scope: Scope, named: int = NONE) -> list[Step]:
+    async def _steps(self, scope: Scope, named: int = NONE) -> list[Step]:
         """Return a scope's steps. Of many calls, keep the latest, the unfinished, `named` and what it follows."""
-        steps, journal = list(self._state.steps(scope)), self._state.graph(scope).journal
+        journal = self._state.graph(scope).journal
+        is_indexed = scope.of == NONE and not isinstance(self._state, PastState)
+        if (
+            journal is not None
+            and is_indexed
+            and len(journal.calls) > (BRIEF_CALLS if self._query.brief else MAX_CALLS)
+        ):
+            return await self._indexed_steps(scope, named)
+        steps = list(self._state.steps(scope))
         if journal is None or len(steps) <= MAX_CALLS:
             return steps
         steps.sort(key=lambda step: step.ordinal)
@@ -202,16 +231,45 @@ class _Selection:
         self.omitted.update(step.status for step in calls if step.ordinal not in kept)
         return [step for step in steps if step.ordinal in kept or step.ordinal not in journal.calls]
 
-    def _add_descendants(self, root: int) -> None:
+    async def _indexed_steps(self, scope: Scope, named: int) -> list[Step]:
+        """Return the steps of an async flow as `_steps` does, without reading the calls that are left out."""
+        index, journal = await self._indexes.read(self._state, scope, self._pacer)
+        latest = index.ordinals[-MAX_CALLS:]
+        if self._query.brief:
+            by_template = {journal.calls[i].call.template: i for i in latest}
+            nested = {key for key, i in by_template.items() if _has_children(journal.template(i).blocks[0].nodes[0])}
+            latest = [*by_template.values(), *(i for i in latest if journal.calls[i].call.template in nested)]
+        kept = {*latest, *islice(index.unfinished, MAX_CALLS)}
+        kept.update((named, *journal.calls[named].call.after) if named in journal.calls else ())
+
+        omitted = index.finished.copy()
+        steps = []
+        for ordinal in {*range(len(self._state.graph(scope).static.nodes)), UNDO, *kept, *index.unfinished}:
+            step = self._state.step(self._run, scope.no, ordinal)
+            if step is None:
+                continue
+            if ordinal in index.unfinished and ordinal not in kept:
+                omitted[step.status] += 1
+                continue
+            steps.append(step)
+            is_counted = ordinal in index.ranks and ordinal not in index.unfinished
+            if is_counted and not is_met_deadline(step, journal.calls[ordinal].call):
+                omitted[step.status] -= 1
+        self.omitted += omitted
+        self.is_truncated |= bool(+omitted)
+        self._tree.call_ranks[scope.no] = index.ranks
+        return steps
+
+    async def _add_descendants(self, root: int) -> None:
         """Add scopes breadth first, so that the deepest ones are cut off in a large run."""
         queue, count = deque([root]), 0
         while queue:
             scope = self._state.scope(self._run, queue.popleft())
-            is_listed = scope.node == NONE or (self._with_items and scope.created <= WIDE_MAP)
+            is_listed = scope.node == NONE or (self._query.with_items and scope.created <= WIDE_MAP)
             if scope.node != NONE:
                 self.repeated.append(scope)
             if is_listed and count < MAX_STEPS:
-                steps = self._steps(scope)
+                steps = await self._steps(scope)
             else:
                 steps = list(filter(None, [self._state.step(self._run, scope.no, UNDO)]))
                 self.collapsed.add(scope.no)
