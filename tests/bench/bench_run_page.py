@@ -1,10 +1,12 @@
-"""The cost of the run page on a cluster: large maps, large logs and many watchers.
+"""The cost of the run page on a cluster: large maps, large logs, many watchers and long async runs.
 
-It sends the requests that the page sends. Arguments select among `maps`, `logs` and `watchers`.
+It sends the requests that the page sends. Arguments select among `maps`, `logs`, `watchers` and `steps`. Only
+`steps` opens the page in Chromium.
 """
 
 import argparse
 import json
+import shutil
 import tempfile
 import time
 from pathlib import Path
@@ -14,16 +16,30 @@ import httpx2
 import trio
 
 from graft.api.runs import END_CURSOR
+from graft.app.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.bench.members import cpu_seconds
 from tests.support.waiting import pause
 from tests.support.web_cluster import web_cluster
+from tests.web.browser.harness import Ui, open_browser, open_page
 
 MAP = "[nodes.each]\nfor_each = '${ range(%d) }'\nvalue = '${ 1 / (item - 7) / (item - 150) }'\ntolerate = 2\n"
 FAN_OUT = "[nodes.each]\nfor_each = '${ range(%d) }'\npython = 'page_steps:work'\nwith = { n = '${ item }' }\n"
 STEPS = "async def work(n: int) -> int:\n    return n\n"
 LOG = f"[nodes.a]\nrun = \"seq -f '%%09g {'x' * 58}' %d\"\n"  # 100 bytes per stored line
 WATCHERS, ROUNDS, INBOX_SECONDS = 50, 3, 10
+LONG_FLOWS = Path(__file__).parents[1] / "web/browser/run_flows/long_flows.py"
+STEP_COUNTS = (30, 30_000)
+OPENING_ROUNDS = 15
+
+# This resolves to the time since the navigation began, once the waiting step and the failure count have been painted.
+OPENED = """async () => {
+    const selectors = [".run-present .step-link", ".call-row [aria-label=Waiting]", ".run-summary .run-failed-link"];
+    do await new Promise(requestAnimationFrame);
+    while (!selectors.every((selector) => document.querySelector(selector)));
+    await new Promise((resolve) => setTimeout(resolve));
+    return performance.now();
+}"""
 
 
 class Bench:
@@ -69,6 +85,16 @@ class Bench:
         others = ["/logs/search?q=missing", "/logs/download"]
         await self.compare("log", LOG, (500, 500_000), ["", "/logs"], others)
 
+    async def steps(self):
+        """Start the runs that `compare_opening` opens, and wait until each waits for its signal."""
+        plan = compile_flow(f"{shutil.copy(LONG_FLOWS, self.cluster.directory)}:track_in_batches").plan
+        runs = {"steps-warm-up": STEP_COUNTS[0]} | {f"steps-{count}": count for count in STEP_COUNTS}
+        for run_id, count in runs.items():
+            await self.client.start(plan, params={"polls": count}, base=self.cluster.directory, run_id=run_id)
+            while (run := await self.client.summary(run_id)).waiting is None:
+                assert run.status in ("queued", "running"), run
+                await pause(0.5)
+
     async def watch(self, run_id, phase, task_status):
         while True:
             try:
@@ -112,6 +138,27 @@ class Bench:
         print(f"  elections by number of watchers: {self.elections}; reconnects: {self.reconnects}")
 
 
+def compare_opening(browser, ui, warm_up, small, large):
+    """Time the pages of two waiting runs in alternating order. The first round includes indexing their calls."""
+    times = {small: [], large: []}
+    with open_page(browser, viewport={"width": 1440, "height": 900}) as page:
+
+        def open_ms(run_id):
+
+            ui.open(page, f"/run/{run_id}")
+            return page.evaluate(OPENED)
+
+        for _ in range(3):
+            open_ms(warm_up)
+        for number in range(OPENING_ROUNDS):
+            for run_id in (large, small) if number % 2 else (small, large):
+                times[run_id].append(open_ms(run_id))
+    for label, select in {"first": lambda values: values[0], "median": median}.items():
+        small_ms = select(times[small])
+        large_ms = select(times[large])
+        print(f"{small}: {small_ms:.0f} ms, {large}: {large_ms:.0f} ms, {large_ms / small_ms:.2f}x ({label})")
+
+
 async def measure(cluster, names, items):
     leader = await cluster.leader()
     async with cluster.client() as client, cluster.api(leader) as api:
@@ -121,7 +168,7 @@ async def measure(cluster, names, items):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", default=["maps", "logs", "watchers"])
+    parser.add_argument("names", nargs="*", default=["maps", "logs", "watchers", "steps"])
     parser.add_argument("--members", type=int, choices=(1, 3), default=3)
     parser.add_argument("--items", type=int, default=50_000, help="the size of the watched fan-out")
     options = parser.parse_args()
@@ -130,6 +177,11 @@ def main():
     with tempfile.TemporaryDirectory() as directory, web_cluster(Path(directory), names, settings) as cluster:
         Path(directory, "page_steps.py").write_text(STEPS)
         trio.run(measure, cluster, options.names, options.items)
+        if "steps" in options.names:
+            with open_browser() as browser:
+                ui = Ui(cluster.urls["a"], "", browser.new_context())
+                ui.post("/session", token=cluster.token)
+                compare_opening(browser, ui, "steps-warm-up", *(f"steps-{count}" for count in STEP_COUNTS))
 
 
 if __name__ == "__main__":

@@ -353,8 +353,9 @@ class StateView:
                     unfinished[step.ordinal] = step
             if len(unfinished) >= scope.open or earlier.ordinal >= later.ordinal:
                 break
-        if self.scope(scope.run, scope.no) != scope:  # Another process has written to it in the meantime.
-            return None
+        latest = self.scope(scope.run, scope.no)
+        if latest is None or (latest.open, latest.history) != (scope.open, scope.history):
+            return None  # Another process has written to it in the meantime.
         return [unfinished[ordinal] for ordinal in sorted(unfinished, reverse=True)]
 
     def plan(self, hash: str) -> PlanGraph | None:

@@ -1,5 +1,6 @@
 """Async flows with many steps, for the list of steps and its benchmark."""
 
+import asyncio
 import contextlib
 
 import graft
@@ -30,6 +31,15 @@ async def track(polls: int) -> None:
         with contextlib.suppress(ValueError):
             await poll(number)
     await graft.signal("delivered")  # waits
+
+
+@flow
+async def track_in_batches(polls: int) -> None:
+    """Make the calls of `track` 30 at a time, which builds a long run sooner."""
+    await reserve("A-1042")
+    for first in range(0, polls, 30):
+        await asyncio.gather(*(poll(number) for number in range(first, first + 30)), return_exceptions=True)
+    await graft.signal("delivered")
 
 
 @flow

@@ -8,6 +8,7 @@ import { flowUrl, runUrl } from "../lib/urls";
 import { RunActions } from "./actions/RunActions";
 import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
+import { CallCounts, Present } from "./calls/Present";
 import { useRunLocation, ViewIdsContext } from "./location";
 import { describeCounts } from "./parts";
 import type { Run } from "./resources";
@@ -79,7 +80,11 @@ function Summary({ run, receivedAt }: { run: Run; receivedAt: number }) {
       <RelatedRun label="Hook of" runId={run.parent} />
       <RelatedRun label="Started from" runId={run.starter} />
       <RelatedRun label="Waiting for" runId={run.awaited_run} />
-      <span className={run.tolerated ? undefined : "wide-only"}>{describeCounts(run.counts)}</span>
+      {run.is_async ? (
+        <CallCounts run={run} />
+      ) : (
+        <span className={run.tolerated ? undefined : "wide-only"}>{describeCounts(run.counts)}</span>
+      )}
     </div>
   );
 }
@@ -133,6 +138,7 @@ export function RunPage() {
             <Async query={query}>
               {(loaded) => (
                 <>
+                  {loaded.is_async && <Present run={loaded} />}
                   <Attention run={loaded} />
                   <Anomalies />
                   <Workspace run={loaded} views={views} />

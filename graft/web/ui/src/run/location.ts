@@ -15,19 +15,22 @@ interface RunLocation {
   scope: string;
   /** The event as of which the graph and the panel show the run. */
   at: number | undefined;
+  /** True if the list of steps shows only failures. */
+  failed: boolean;
 }
 
 /** Return the view of a URL that names none. Only the graph has a scope or an earlier state. */
 const impliedView = (query: URLSearchParams, defaultView: string) =>
   query.has("scope") || query.has("at") ? "graph" : defaultView;
 
-function toUrl(runId: string, { view, step, scope, at }: RunLocation, defaultView: string): string {
+function toUrl(runId: string, { view, step, scope, at, failed }: RunLocation, defaultView: string): string {
   const query = new URLSearchParams();
   let path = step ? stepUrl(runId, step) : runUrl(runId);
   if (view === "graph") {
     if (scope) query.set("scope", scope);
     if (at !== undefined) query.set("at", String(at));
   }
+  if (view === "steps" && failed) query.set("failed", "1");
   if (view !== impliedView(query, defaultView)) {
     if (step) query.set("view", view);
     else path += `/${view}`;
@@ -44,7 +47,7 @@ export function useRunLocation() {
   const defaultView = viewIds[0] ?? "graph";
   const view = viewIds.find((id) => id === (step ? query.get("view") : rest)) ?? impliedView(query, defaultView);
   const at = view === "graph" && /^\d+$/.test(query.get("at") ?? "") ? Number(query.get("at")) : undefined;
-  const current: RunLocation = { view, step, scope: query.get("scope") ?? "", at };
+  const current: RunLocation = { view, step, scope: query.get("scope") ?? "", at, failed: query.has("failed") };
   const href = (changes: Partial<RunLocation>) => toUrl(runId, { ...current, ...changes }, defaultView);
   const go = (changes: Partial<RunLocation>, replace = false) => void navigate(href(changes), { replace });
   return { runId, ...current, href, go };

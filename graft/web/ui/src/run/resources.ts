@@ -22,5 +22,5 @@ export const liveKey = (runId: string, ...parts: unknown[]) => ["run-live", runI
 export const keyAt = (runId: string, at: number | undefined, ...parts: unknown[]) =>
   at === undefined ? liveKey(runId, ...parts) : ["run-past", runId, at, ...parts];
 
-/** Return the key of the current top-level graph, which the run's stream updates. */
+/** Return the key of the current top-level graph of a DAG run, which its stream updates. */
 export const rootGraphKey = (runId: string) => ["run", runId, "graph"];

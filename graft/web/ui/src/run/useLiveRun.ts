@@ -39,12 +39,12 @@ export function useLiveRun(runId: string) {
   });
   useEventStream<Schemas["RunUpdate"]>({
     key: !query.isPending && !hasStatus(query.error, 400, 401, 403, 404) && runId,
-    url: () => resourceUrl(runId, "stream"),
+    url: () => resourceUrl(runId, "stream", { brief: String(query.data?.is_async ?? false) }),
     event: "update",
     async onData({ run, graph }) {
       await queryClient.cancelQueries({ queryKey }); // an older response must not overwrite this update
       queryClient.setQueryData(queryKey, run);
-      queryClient.setQueryData(rootGraphKey(runId), graph);
+      if (!run.is_async) queryClient.setQueryData(rootGraphKey(runId), graph);
     },
     // EventSource hides the cause. A plain request reveals an outage, an expired session or a removed run.
     onError: () => void queryClient.invalidateQueries({ queryKey }, { cancelRefetch: false }),

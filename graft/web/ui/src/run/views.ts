@@ -1,6 +1,7 @@
 /** The tabs of the run page. */
 
 import type { ComponentType } from "react";
+import { StepsView } from "./calls/StepsView";
 import { ConversationView } from "./conversation/ConversationView";
 import { DetailsView } from "./DetailsView";
 import { EventsView } from "./EventsView";
@@ -24,6 +25,7 @@ export interface View {
 }
 
 const VIEWS: View[] = [
+  { id: "steps", label: "Steps", component: StepsView, when: (run) => run.is_async },
   { id: "graph", label: "Graph", component: GraphView },
   { id: "conversation", label: "Conversation", component: ConversationView, when: (run) => run.has_conversation },
   { id: "timeline", label: "Timeline", component: TimelineView },

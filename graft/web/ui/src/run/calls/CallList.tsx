@@ -158,9 +158,27 @@ export function CallPager({ page, onChange }: { page: Schemas["CallSlice"]; onCh
   return (
     <div className="run-pager row">
       <span className="grow muted small">{isLast ? "Latest steps" : isFirst ? "First steps" : "Earlier steps"}</span>
-      <Button small icon={ChevronFirst} aria-label="First page" disabled={isFirst} onClick={() => onChange({ after: 0 })} />
-      <Button small icon={ChevronLeft} aria-label="Previous page" disabled={isFirst} onClick={() => onChange({ before: earlier })} />
-      <Button small icon={ChevronRight} aria-label="Next page" disabled={isLast} onClick={() => onChange({ after: later })} />
+      <Button
+        small
+        icon={ChevronFirst}
+        aria-label="First page"
+        disabled={isFirst}
+        onClick={() => onChange({ after: 0 })}
+      />
+      <Button
+        small
+        icon={ChevronLeft}
+        aria-label="Previous page"
+        disabled={isFirst}
+        onClick={() => onChange({ before: earlier })}
+      />
+      <Button
+        small
+        icon={ChevronRight}
+        aria-label="Next page"
+        disabled={isLast}
+        onClick={() => onChange({ after: later })}
+      />
       <Button small icon={ChevronLast} aria-label="Latest page" disabled={isLast} onClick={() => onChange({})} />
     </div>
   );

@@ -14,18 +14,25 @@ import { HistorySlider } from "./HistorySlider";
 // Layout blocks the page, and Dagre overflows the stack on much longer chains.
 const MAX_TOP_LEVEL_STEPS = 1000;
 const MAX_EDGES = 3000;
+// The calls of an async flow form one long chain, which is laid out again after every call.
+const MAX_ASYNC_STEPS = 150;
 
-function Drawing({ graph }: { graph: Schemas["RunGraph"] }) {
+const isTooLarge = (run: Run, { nodes, edges }: Schemas["RunGraph"]) =>
+  (run.is_async && nodes.filter((step) => step.line).length > MAX_ASYNC_STEPS) ||
+  nodes.filter((step) => !step.parent).length > MAX_TOP_LEVEL_STEPS ||
+  edges.length > MAX_EDGES;
+
+function Drawing({ run, graph }: { run: Run; graph: Schemas["RunGraph"] }) {
   const { href } = useRunLocation();
   if (!graph.nodes.length) return <Empty icon={Workflow} title="No steps to show" />;
-  if (graph.nodes.filter((step) => !step.parent).length > MAX_TOP_LEVEL_STEPS || graph.edges.length > MAX_EDGES)
+  if (isTooLarge(run, graph))
     return (
       <Empty
         icon={Workflow}
         title="This graph is too large to draw"
         action={
-          <Link className="button" to={href({ view: "timeline" })}>
-            Open the timeline
+          <Link className="button" to={href({ view: run.is_async ? "steps" : "timeline" })}>
+            {run.is_async ? "Open the list of steps" : "Open the timeline"}
           </Link>
         }
       />
@@ -37,10 +44,10 @@ function Drawing({ graph }: { graph: Schemas["RunGraph"] }) {
   );
 }
 
-function ScopeGraph() {
+function ScopeGraph({ run }: { run: Run }) {
   const { runId, scope, at } = useRunLocation();
   const query = useQuery({
-    queryKey: scope || at !== undefined ? keyAt(runId, at, "graph", scope) : rootGraphKey(runId),
+    queryKey: run.is_async || scope || at !== undefined ? keyAt(runId, at, "graph", scope) : rootGraphKey(runId),
     queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/graph", forRun(runId, { path: scope, at }))),
     placeholderData: keepPreviousData,
   });
@@ -49,13 +56,15 @@ function ScopeGraph() {
       <Async query={query}>
         {(graph) => (
           <>
-            {graph.is_truncated && <Notice>This graph is too large to show every step.</Notice>}
+            {graph.is_truncated && !isTooLarge(run, graph) && (
+              <Notice>This graph is too large to show every step.</Notice>
+            )}
             {at !== undefined && (
               <span className="graph-past">
                 <Badge tone="warning">Earlier state</Badge>
               </span>
             )}
-            <Drawing graph={graph} />
+            <Drawing run={run} graph={graph} />
           </>
         )}
       </Async>
@@ -78,7 +87,7 @@ export function GraphView({ run }: { run: Run }) {
           <strong>{lineage(scope).at(-1)?.name}</strong>
         </nav>
       )}
-      <ScopeGraph key={scope} />
+      <ScopeGraph key={scope} run={run} />
       <HistorySlider lastEvent={run.last_event} />
     </>
   );
