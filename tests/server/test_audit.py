@@ -95,6 +95,7 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
             with pytest.raises(RunConflict, match="quota"):
                 await client.start(plan_in(tmp_path), {}, base=tmp_path, run_id="over")
             await api.post("/bulk/cancel", json={"run_ids": [run_id, "missing"]})
+            await api.post("/bulk/dismiss", json={"run_ids": ["missing"]})
         expected = {
             "operator DeployFlow version=1 f: succeeded",
             "operator CreateToken roles=author ci: succeeded",
@@ -106,6 +107,7 @@ async def test_http_requests_logins_and_configured_quotas(tmp_path):
             "token:ci POST /flows/{name}/runs error=RunConflict f: failed",
             f"token:ci POST /bulk/cancel {run_id}: succeeded",
             "token:ci POST /bulk/cancel missing: failed",
+            "token:ci POST /bulk/dismiss missing: failed",
         }
         await wait_for_entries(client, expected)
         assert [record.outcome for record in field.audited if record.target == run_id] == ["succeeded"] * 2

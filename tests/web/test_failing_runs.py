@@ -2,11 +2,14 @@
 
 import pytest
 
-from graft.api.run_query import FIELDS
+import graft
+from graft.api.run_query import FAILING, FIELDS, RunQuery
 from graft.api.starts import Start
 from graft.engine.commands import DismissRun, needed_version
+from graft.service.local import LocalService
 from graft.service.maintenance import indexer
 from graft.service.queries import run_index
+from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.support.waiting import until
 from tests.support.web_api import as_user, open_api
 
@@ -97,6 +100,36 @@ async def test_a_cancelled_run_is_not_failing(api):
     await api.post_ok("/runs/r/cancel")
     await api.engine.wait_end("r")
     assert await failing(api) == []
+
+
+async def test_a_failed_hook_is_failing(api):
+    await api.run(VALUE + "on.success.run = 'exit 1'\n")
+    await until(lambda: not api.engine.active_runs())
+    (hook,) = await failing(api)
+    await api.post_ok("/bulk/dismiss", run_ids=[hook])
+    assert await failing(api) == []
+
+
+@graft.flow
+async def declined(customer: str) -> None:
+    raise ValueError(customer)
+
+
+@graft.flow
+async def billing(is_caught: bool) -> None:
+    await graft.astart(declined, {"customer": "ann"}, id="ignored")
+    try:
+        await graft.arun(declined, {"customer": "bob"}, id="awaited")
+    except Exception:
+        if not is_caught:
+            raise
+
+
+@pytest.mark.parametrize(("is_caught", "expected"), [(True, ["ignored"]), (False, ["awaited", "ignored", "r"])])
+async def test_a_failure_that_its_starter_handled_is_not_failing(local, is_caught, expected):  # noqa: F811
+    await local.start(billing, is_caught=is_caught)
+    await until(lambda: not local.runs.live_runs())
+    assert [run.run_id async for run in LocalService(local.runs).find(RunQuery(where=FAILING))] == expected
 
 
 async def test_a_member_without_the_field_gives_an_estimate(api, monkeypatch):

@@ -131,13 +131,7 @@ async def get_overview(reader: RunReader) -> Overview:
     broken = await broken_triggers(reader)
     unserved = _unserved_apps(waiting, live)
     parked = [run for run in live if run.is_parked]
-    parked_ids = {run.run_id for run in parked}
-    needs_input = [
-        item
-        for item in waiting
-        if item.kind not in ("no_worker", "trigger")
-        and not (item.kind in ("parked", "unreplayable") and item.run_id in parked_ids)
-    ]
+    needs_input = [item for item in waiting if item.kind not in ("no_worker", "trigger") and not item.parks_run]
     waiting_runs = {item.run_id for item in waiting}
     running = [run for run in live if run.waiting is None or run.run_id not in waiting_runs]
     running.sort(key=lambda run: run.status == "queued")

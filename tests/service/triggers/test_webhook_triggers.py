@@ -85,6 +85,26 @@ async def test_wrong_token_looks_like_an_unknown_webhook(triggers):
     assert [record.reason for record in triggers.api.audit] == ["token"] * 3  # missing, wrong and unknown
 
 
+async def test_the_overview_lists_a_webhook_until_it_works_again(triggers, monkeypatch):
+    async def broken():
+        overview = await triggers.api.read("/overview")
+        assert overview["is_clear"] == (not overview["broken_triggers"])
+        return [(item["name"], item["trigger"], item["detail"].split()[0]) for item in overview["broken_triggers"]]
+
+    await triggers.deploy(TOKEN, FLOW)
+    assert await broken() == []
+    await post(triggers, headers={"authorization": "Bearer no"})
+    assert await broken() == [("f", "webhook", "rejected:")]
+    triggers.skip_days(monkeypatch, 1)
+    await post(triggers, body=b"{}")
+    assert await broken() == [("f", "webhook", "failed:")]
+    assert await outcome(triggers) == "started"
+    assert await broken() == []
+    monkeypatch.setenv("TEST_HOOK", "short")
+    await post(triggers, headers={"authorization": "short"})
+    assert len(await broken()) == 1
+
+
 async def test_signature_covers_the_body(triggers):
     (triggers.api.base / "hook.key").write_text(SECRET + "\r\n")
     rule = "webhook = 'hmac'\nsecret = 'HOOK'\nparams.text = '${ trigger.body }'"

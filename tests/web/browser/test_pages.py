@@ -77,6 +77,13 @@ def test_overview_shows_what_needs_attention(ui, page):
     check_accessibility(page)
     click(page.get_by_role("region", name="Failing"), "View all", "link")
     expect(names(page).first).to_have_text("fresh-failure")
+    page.go_back()
+    click(page, "Dismiss fresh-failure")
+    page.get_by_label("Reason").fill("known outage")
+    click(page.get_by_role("dialog"), "Dismiss")
+    expect(failure).to_have_count(0)
+    ui.open(page, "/run/fresh-failure")
+    expect(page.get_by_text(re.compile("Dismissed from the Overview by .*: known outage"))).to_be_visible()
 
 
 @pytest.mark.release

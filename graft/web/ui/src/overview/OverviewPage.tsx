@@ -1,84 +1,33 @@
 import { useQuery } from "@tanstack/react-query";
 import { Workflow } from "lucide-react";
-import type { ReactNode } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
-import { Async, Badge, Card, Empty, Page, Stats, StatusIcon, Time } from "../components";
+import { Async, Badge, Card, Empty, Notice, Page, Stats, Time } from "../components";
 import { describeSchedule, lacksScheduler, SchedulerWarning } from "../flows/Schedules";
 import { subjectOf } from "../inbox/subject";
-import { formatCount, formatDuration } from "../lib/format";
-import { isFinal } from "../lib/statuses";
-import { flowUrl, runUrl } from "../lib/urls";
-import { runDetails } from "../runs/RunList";
+import { plural } from "../lib/format";
+import { appUrl, flowUrl, runUrl } from "../lib/urls";
+import { Failing } from "./Failing";
+import { type Entry, Panel, runEntry } from "./Panel";
 
 const MAX_ROUTINE_ENTRIES = 4; // of the lists that need no attention
 
-interface Entry {
-  to: string;
-  status: string;
-  title: string;
-  detail: string;
-  badge?: ReactNode;
-  aside: ReactNode;
-}
-
-interface PanelProps {
-  title: string;
-  entries: Entry[];
-  total?: number;
-  all?: string;
-  empty: string;
-}
-
-function Panel({ title, entries, total = 0, all, empty }: PanelProps) {
-  return (
-    <Card
-      flush
-      title={title}
-      actions={
-        all && (
-          <Link className="muted small" to={all}>
-            View all
-          </Link>
-        )
-      }
-    >
-      {entries.map((entry, index) => (
-        <div key={index} className="entry" data-row>
-          <Link className="row" to={entry.to}>
-            <StatusIcon status={entry.status} />
-            <div className="grow">
-              <div className="row">
-                <strong className="truncate">{entry.title}</strong>
-                {entry.badge}
-              </div>
-              <div className="muted small truncate" title={entry.detail}>
-                {entry.detail}
-              </div>
-            </div>
-            <span className="muted small numeric">{entry.aside}</span>
-          </Link>
-        </div>
-      ))}
-      {total > entries.length && <p className="entry muted">and {formatCount(total - entries.length)} more</p>}
-      {!entries.length && <p className="card-body muted">{empty}</p>}
-    </Card>
-  );
-}
-
-const runEntry = (run: Schemas["RunRow"]): Entry => ({
-  to: runUrl(run.run_id),
-  status: run.status,
-  title: run.name,
-  detail: [run.run_id, run.error_line || runDetails(run)].filter(Boolean).join(" · "),
-  badge: run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>,
-  aside: isFinal(run.status) ? <Time at={run.ended_at} /> : formatDuration(run.took_ms),
+const triggerEntry = (item: Schemas["BrokenTrigger"]): Entry => ({
+  to: `${flowUrl(item.name)}/triggers`,
+  status: "quarantined",
+  title: `${item.name}: ${item.trigger}`,
+  detail: item.detail,
+  aside: item.at && <Time at={item.at} />,
 });
 
-const failureEntry = ({ run, failures }: Schemas["FailingFlow"]): Entry => ({
-  ...runEntry(run),
-  badge: failures > 1 && <Badge tone="danger">{failures} in a row</Badge>,
+const appEntry = (item: Schemas["UnservedApp"]): Entry => ({
+  to: appUrl(item.app),
+  status: "waiting",
+  title: item.app,
+  detail: item.detail,
+  badge: <Badge tone="warning">{plural(item.runs, "run")}</Badge>,
+  aside: <Time at={item.since} />,
 });
 
 const inboxEntry = (item: Schemas["InboxItem"]): Entry => ({
@@ -107,7 +56,7 @@ const scheduleEntry = (schedule: Schemas["ScheduleView"]): Entry => ({
 });
 
 function Summary({ overview }: { overview: Schemas["Overview"] }) {
-  if (!overview.recent.length && !overview.upcoming.length)
+  if (!overview.recent.length && !overview.upcoming.length && !overview.broken_triggers.length)
     return (
       <Card>
         <Empty
@@ -128,26 +77,42 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
   return (
     <>
       <SchedulerWarning schedules={overview.upcoming} />
+      {overview.is_clear && !overview.upcoming.some(lacksScheduler) && (
+        <Notice tone="success">All clear: nothing needs attention.</Notice>
+      )}
       <Stats
         items={[
           { label: "Failing flows", value: overview.failing_count, tone: "danger" },
-          { label: "Waiting for input", value: overview.waiting_count, tone: "warning" },
+          { label: "Parked", value: overview.parked_count, tone: "danger" },
+          { label: "Broken triggers", value: overview.broken_triggers_count, tone: "danger" },
+          { label: "Waiting for input", value: overview.needs_input_count, tone: "warning" },
           { label: "Running", value: overview.running_count, tone: "active" },
           { label: "Late", value: overview.late_count, tone: "warning" },
         ]}
       />
       <div className="columns">
+        <Failing overview={overview} />
         <Panel
-          title="Failing"
-          entries={overview.failing.map(failureEntry)}
-          total={overview.failing_count}
-          all="/runs?where=status in ['failed', 'timed_out']"
-          empty="No flow is failing."
+          title="Parked"
+          entries={overview.parked.map(runEntry)}
+          total={overview.parked_count}
+          all="/runs?status=unfinished&where=parked"
+        />
+        <Panel
+          title="Broken triggers"
+          entries={overview.broken_triggers.map(triggerEntry)}
+          total={overview.broken_triggers_count}
+        />
+        <Panel
+          title="No worker"
+          entries={overview.no_worker.map(appEntry)}
+          total={overview.no_worker_count}
+          all="/apps"
         />
         <Panel
           title="Waiting for input"
-          entries={overview.waiting.map(inboxEntry)}
-          total={overview.waiting_count}
+          entries={overview.needs_input.map(inboxEntry)}
+          total={overview.needs_input_count}
           all="/inbox"
           empty="Nothing needs an approval or a decision."
         />

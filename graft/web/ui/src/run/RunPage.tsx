@@ -5,6 +5,7 @@ import { changesUrl } from "../flows/Versions";
 import { ErrorBoundary } from "../layout/ErrorBoundary";
 import { formatCost, formatDuration } from "../lib/format";
 import { flowUrl, runUrl } from "../lib/urls";
+import { DismissalNotice } from "../overview/Dismissal";
 import { RunActions } from "./actions/RunActions";
 import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
@@ -140,6 +141,7 @@ export function RunPage() {
                 <>
                   {loaded.is_async && <Present run={loaded} />}
                   <Attention run={loaded} />
+                  <DismissalNotice dismissed={loaded.dismissed} />
                   <Anomalies />
                   <Workspace run={loaded} views={views} />
                 </>

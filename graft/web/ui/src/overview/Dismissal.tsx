@@ -1,0 +1,91 @@
+import { useState } from "react";
+import { api, describeProblem, type Schemas, unwrap } from "../api/client";
+import { ActionDialog, DialogButton, Notice, toast } from "../components";
+import { plural } from "../lib/format";
+import { readReason, ReasonField } from "../run/actions/forms";
+
+const BATCH_SIZE = 200; // The most runs that a bulk request may name.
+
+export function DismissRunButton({ runId }: { runId: string }) {
+  const dismiss = (form: FormData) =>
+    unwrap(
+      api.POST("/api/v1/runs/{run_id}/dismiss", {
+        params: { path: { run_id: runId } },
+        body: { reason: readReason(form) },
+      }),
+    );
+  return (
+    <DialogButton
+      small
+      aria-label={`Dismiss ${runId}`}
+      dialog={(onClose) => (
+        <ActionDialog
+          title={`Dismiss ${runId}?`}
+          confirm="Dismiss"
+          success={`Dismissed ${runId}`}
+          action={dismiss}
+          onClose={onClose}
+        >
+          <p>The run leaves the Overview for all users. It keeps its status, and returns if a retry fails.</p>
+          <ReasonField />
+        </ActionDialog>
+      )}
+    >
+      Dismiss
+    </DialogButton>
+  );
+}
+
+/** Dismiss the failing runs of a flow that had failed by `until`, and return their number. */
+async function dismissFlow(name: string, until: number, reason: string) {
+  const where = `failing and ended_at <= '${new Date(until).toISOString()}'`;
+  let count = 0;
+  let cursor: string | undefined;
+  do {
+    const query = { name, where, hooks: true, limit: BATCH_SIZE, cursor };
+    const page: Schemas["RunList"] = await unwrap(api.GET("/api/v1/runs", { params: { query } }));
+    if (page.items.length) {
+      const body = { run_ids: page.items.map((run) => run.run_id), reason };
+      const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/dismiss", { body }));
+      count += succeeded.length;
+      if (failed[0]) throw new Error(`Stopped after ${plural(count, "run")}: ${describeProblem(failed[0].error)}`);
+    }
+    cursor = page.next_cursor ?? undefined;
+  } while (cursor);
+  return count;
+}
+
+function DismissFlowDialog({ flow: latest, onClose }: { flow: Schemas["FailingFlow"]; onClose: () => void }) {
+  // The dialog keeps the flow as it was, so that a run which fails meanwhile is not dismissed unseen.
+  const [flow] = useState(latest);
+  const runs = `${flow.has_more ? "more than " : ""}${plural(flow.failures, "failed run")}`;
+  return (
+    <ActionDialog
+      title={`Dismiss ${runs} of ${flow.name}?`}
+      confirm="Dismiss all"
+      action={(form) => dismissFlow(flow.name, flow.last_ended_at, readReason(form))}
+      onDone={(count) => toast(`Dismissed ${plural(count, "run")}`)}
+      onClose={onClose}
+    >
+      <p>The runs leave the Overview for all users. Each keeps its status, and returns if a retry fails.</p>
+      <ReasonField />
+    </ActionDialog>
+  );
+}
+
+export function DismissFlowButton({ flow }: { flow: Schemas["FailingFlow"] }) {
+  return (
+    <DialogButton
+      small
+      aria-label={`Dismiss all of ${flow.name}`}
+      dialog={(onClose) => <DismissFlowDialog flow={flow} onClose={onClose} />}
+    >
+      Dismiss all
+    </DialogButton>
+  );
+}
+
+/** The note on the page of a dismissed run. */
+export function DismissalNotice({ dismissed }: { dismissed: string }) {
+  return dismissed && <Notice>Dismissed from the Overview {dismissed}</Notice>;
+}
