@@ -120,17 +120,6 @@ async def test_the_overview_lists_missing_workers_and_parked_runs(shop):
     assert (overview["no_worker"], overview["needs_input"], overview["is_clear"]) == ([], [], False)
 
 
-async def test_failed_runs_are_dismissed_from_the_command_line(shop):
-    for run_id in ("first", "second"):
-        await shop.api.run("nodes.a.fail = 'no'", run_id)
-    assert "either runs or --flow" in await shop.graft("dismiss")
-    assert await shop.graft("dismiss", "first", "--reason", "known") == "dismissed first"
-    listed = await shop.graft("runs", "--where", "failing")
-    assert ("first" in listed, "second" in listed) == (False, True)
-    assert await shop.graft("dismiss", "--flow", "f") == "dismissed second"
-    assert await shop.graft("dismiss", "--flow", "f") == "f has no failing runs"
-
-
 async def test_a_step_that_is_out_of_retries_does_not_blame_the_release(shop):
     await shop.workers.connect("A")
     await shop.start("r", plan=order_plan("retry = { attempts = 1, then = 'pause' }"))

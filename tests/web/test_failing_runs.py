@@ -5,7 +5,7 @@ import pytest
 import graft
 from graft.api.run_query import FAILING, FIELDS, RunQuery
 from graft.api.starts import Start
-from graft.engine.commands import DismissRun, needed_version
+from graft.ids import hook_id
 from graft.service.local import LocalService
 from graft.service.maintenance import indexer
 from graft.service.queries import run_index
@@ -90,8 +90,13 @@ async def test_a_dismissal_is_durable_and_ends_with_a_retry(tmp_path):
         assert (await api.read("/runs/r1"))["dismissed"] == ""
 
 
-def test_a_dismissal_needs_cluster_version_13():
-    assert needed_version(DismissRun(1, 1, "by ann")) == 13
+async def test_an_older_cluster_refuses_a_dismissal(tmp_path, monkeypatch):
+    monkeypatch.setattr("graft.member.embedded.engine.CLUSTER_VERSION", 12)
+    async with open_api(tmp_path) as api:
+        await bill(api, 1, "r", fails=True)
+        refused = await api.post("/runs/r/dismiss", json={})
+        assert (refused.status_code, "requires cluster version 13" in refused.text) == (409, True)
+        assert await failing(api) == ["r"]
 
 
 async def test_a_cancelled_run_is_not_failing(api):
@@ -104,8 +109,9 @@ async def test_a_cancelled_run_is_not_failing(api):
 
 async def test_a_failed_hook_is_failing(api):
     await api.run(VALUE + "on.success.run = 'exit 1'\n")
-    await until(lambda: not api.engine.active_runs())
-    (hook,) = await failing(api)
+    hook = hook_id("r", 1)
+    await api.engine.wait_end(hook)
+    assert await failing(api) == [hook]
     await api.post_ok("/bulk/dismiss", run_ids=[hook])
     assert await failing(api) == []
 
