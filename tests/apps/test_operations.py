@@ -204,3 +204,55 @@ async def test_a_namespace_sees_only_its_own_apps(shop):
         assert (await shop.api.read(route))["items"] == []
         assert (await get(headers=as_user("bob", "viewer"))).status_code == 403
         assert [item[key] for item in (await get(headers=as_user("bob", "viewer@team"))).json()["items"]] == ["payroll"]
+
+
+async def test_runs_are_filtered_by_app_and_release(shop):
+    await shop.workers.connect("A")
+    await shop.start("old")
+    await shop.workers.connect("B")
+    await shop.start("new")
+    await shop.start("parked")
+    await shop.park("parked")
+    await shop.client.start_run(Start(order_plan(), {}, "app:other/B", "other"))
+    for where, expected in {
+        "app == 'shop'": ["parked", "new", "old"],
+        "app == 'shop' and release == 'B'": ["parked", "new"],
+        "app == 'shop' and release == 'B' and parked": ["parked"],
+        "app == ''": [],
+    }.items():
+        assert [run["run_id"] for run in (await shop.api.read("/runs", where=where))["items"]] == expected
+    text = await shop.graft("runs", "--where", "release == 'A'")
+    assert " old " in text
+    assert " new " not in text
+
+
+async def test_work_without_a_worker_is_grouped_by_step_until_one_connects(shop, monkeypatch):
+    await shop.start("first")
+    await shop.start("second")
+    await shop.start("third", release="B")
+    await shop.client.start_run(Start(order_plan(), {}, "app:other/A", "other"))
+    since = {item.run_id: item.since for item in await shop.client.inbox()}
+    step = {"flow": "order", "step": "pay"}
+    work = [
+        step | {"release": "A", "runs": 2, "run_id": "first", "since": since["first"]},
+        step | {"release": "B", "runs": 1, "run_id": "third", "since": since["third"]},
+    ]
+    assert await shop.api.read("/apps/shop/stranded-work") == {"items": work, "total": 2}
+    monkeypatch.setattr("graft.web.routes.apps.MAX_STRANDED_WORK", 1)
+    assert await shop.api.read("/apps/shop/stranded-work") == {"items": work[:1], "total": 2}
+    assert (await shop.api.read("/apps/unknown/stranded-work"))["total"] == 0
+
+    await shop.workers.connect("C")
+    assert (await shop.api.read("/apps/shop/stranded-work"))["total"] == 0
+    assert (await shop.api.read("/apps/other/stranded-work"))["total"] == 1
+
+
+async def test_work_without_a_worker_stays_in_its_namespace(shop):
+    await shop.workers.connect("A", namespace="team")
+    await shop.workers.leave("A")
+    started = await shop.api.post("/flows/order/runs?namespace=team", json={"run_id": "r"})
+    started.raise_for_status()
+    (work,) = (await shop.api.read("/apps/shop/stranded-work", namespace="team"))["items"]
+    assert (work["flow"], work["run_id"]) == ("order", "r")
+    assert len((await shop.api.read("/runs", namespace="team", where="app == 'shop'"))["items"]) == 1
+    assert (await shop.api.read("/apps/shop/stranded-work"))["total"] == 0
