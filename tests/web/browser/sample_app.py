@@ -51,6 +51,9 @@ class Shop:
         self._workers.pop(release).send(signal.SIGTERM)
         until_sync(lambda: not self._count(release, "max_steps"))
 
+    def freeze_worker(self, release):
+        self._workers[release].send(signal.SIGSTOP)
+
     def order(self, run_id):
         """Start a run, and wait until it needs its payment or a worker."""
         self._ui.post("/flows/order/runs", run_id=run_id, params={"item": "mug"})

@@ -5,10 +5,11 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from tests.apps.harness import kill_owner
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, Ui, check_accessibility, serve_ui, wait_until_loaded
 from tests.web.browser.sample_app import open_shop
-from tests.web.browser.samples import deploy_samples
+from tests.web.browser.samples import deploy_samples, run_until, wait_for_status
 
 pytestmark = pytest.mark.release
 
@@ -57,6 +58,15 @@ def test_releases_workers_and_runs_during_a_rollout(member, page):
         expect(rows(page, "Runs").locator(".name")).to_have_text(runs)
         page.go_back()
 
+    # A retry always moves the run to the current release, so there is no version to choose.
+    ui.post("/runs/order-2/cancel")
+    wait_for_status(ui, "order-2", "cancelled")
+    ui.open(page, "/run/order-2")
+    page.get_by_role("button", name="Retry", exact=True).click()
+    expect(page.get_by_role("dialog")).to_contain_text("The run moves to the current release, v3.")
+    expect(page.get_by_role("radiogroup")).to_have_count(0)
+    page.keyboard.press("Escape")
+
     link(page, "order").click()
     expect(page.get_by_role("tab")).to_contain_text(["Activity", "Runs", "Schedules", "Triggers"])
     expect(page.get_by_role("tab")).to_have_count(4)
@@ -94,3 +104,10 @@ def test_the_read_only_link_of_a_data_directory_finds_an_app(tmp_path, browser, 
         expect(page).to_have_url(f"{ui.shared_url}/apps/shop")
         page.reload()
         expect(rows(page, "Workers")).to_contain_text(["v1"])
+
+        # A killed owner cannot record that the run has lost its worker.
+        shop.freeze_worker("v1")
+        run_until(ui, "running", "order", "order-1", item="mug")
+        kill_owner(tmp_path / ".graft")
+        expect(rows(page, "Waiting for a worker")).to_contain_text(["order-1"])
+        expect(page.get_by_role("region", name="Workers")).to_contain_text("No worker is connected")

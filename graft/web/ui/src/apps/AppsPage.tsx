@@ -33,8 +33,8 @@ function NoApps() {
         <p>An app runs its flows in your own processes, such as a web server. Declare one:</p>
         <Code>{EXAMPLE}</Code>
         <p>
-          Then enter it in your program, or start a worker, with this server in <code>GRAFT_SERVER</code> or this data
-          directory in <code>GRAFT_DATA</code>:
+          Set <code>GRAFT_SERVER</code> to the addresses of the members, or <code>GRAFT_DATA</code> to the data
+          directory. Then enter the app in your program, or start a worker:
         </p>
         <Code>graft worker flows:app</Code>
       </div>

@@ -1,6 +1,6 @@
 import { useState } from "react";
 import { Usage } from "../cluster/Usage";
-import { Badge, Button, Card, type Column, Table, Time } from "../components";
+import { Badge, Button, Card, type Column, Duration, Table, Time } from "../components";
 import { plural } from "../lib/format";
 import { ReleaseName, RunCount } from "./links";
 import { type App, hasWorker, type Release } from "./queries";
@@ -19,7 +19,7 @@ function columnsOf(app: App): Column<Release>[] {
             <>
               <Badge tone="active">Current</Badge>
               <span className="muted small">
-                became current <Time at={app.current_since} />
+                for <Duration start={app.current_since} />
               </span>
             </>
           )}

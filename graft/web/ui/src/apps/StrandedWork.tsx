@@ -9,14 +9,18 @@ import { type App, hasWorker, useStrandedWork } from "./queries";
 
 const COLUMNS: Column<Schemas["StrandedWork"]>[] = [
   {
-    title: "Flow and step",
+    title: "Flow",
     className: "apps-name",
     cell: ({ flow, step }) => (
       <>
         <Link className="name" to={flowUrl(flow)}>
           {flow}
         </Link>
-        <div className="muted small">{step}</div>
+        {step && (
+          <div className="muted small">
+            at the step <code>{step}</code>
+          </div>
+        )}
       </>
     ),
   },

@@ -11,8 +11,9 @@ export type Preview = Schemas["RetryPreview"];
 /** Once the retry has started there is nothing to preview, so a preview is never refetched. */
 export const ONCE = { staleTime: "static", gcTime: 0 } as const;
 
+/** Return whether a plain retry ignores the current version. That of an app's run moves to the current release. */
 export const canUpgrade = (preview: Preview) =>
-  preview.current_version !== null && preview.current_version !== preview.run_version;
+  preview.current_version !== null && preview.current_version !== preview.version;
 
 /** A run of no stored version may have been started from a file on purpose, so it is not upgraded by default. */
 export const upgradesByDefault = (preview: Preview) => preview.run_version !== null;
