@@ -99,7 +99,7 @@ def test_the_read_only_link_of_a_data_directory_finds_an_app(tmp_path, browser, 
         page.goto(f"{ui.shared_url}/runs")
         expect(link(page.get_by_role("navigation"), "Apps")).to_be_visible()
         page.keyboard.press("Control+k")
-        page.get_by_role("combobox", name="Flow, app or run id").fill("sho")
+        page.get_by_role("dialog").get_by_role("combobox").fill("sho")
         page.get_by_role("option", name="shop App").click()
         expect(page).to_have_url(f"{ui.shared_url}/apps/shop")
         page.reload()
