@@ -10,6 +10,7 @@ import { RunActions } from "./actions/RunActions";
 import { Anomalies, AssessmentContext, TimeRemaining, useAssessment } from "./Assessment";
 import { Attention } from "./Attention";
 import { CallCounts, Present } from "./calls/Present";
+import { PublishedState } from "./exchanges/PublishedState";
 import { useRunLocation, ViewIdsContext } from "./location";
 import { describeCounts } from "./parts";
 import type { Run } from "./resources";
@@ -143,6 +144,7 @@ export function RunPage() {
                   <Attention run={loaded} />
                   <DismissalNotice dismissed={loaded.dismissed} />
                   <Anomalies />
+                  {loaded.is_async && <PublishedState run={loaded} />}
                   <Workspace run={loaded} views={views} />
                 </>
               )}
