@@ -22,13 +22,13 @@ from tests.bench.members import cpu_seconds
 from tests.support.waiting import pause
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import Ui, open_browser, open_page
+from tests.web.browser.samples import LONG_FLOWS
 
 MAP = "[nodes.each]\nfor_each = '${ range(%d) }'\nvalue = '${ 1 / (item - 7) / (item - 150) }'\ntolerate = 2\n"
 FAN_OUT = "[nodes.each]\nfor_each = '${ range(%d) }'\npython = 'page_steps:work'\nwith = { n = '${ item }' }\n"
 STEPS = "async def work(n: int) -> int:\n    return n\n"
 LOG = f"[nodes.a]\nrun = \"seq -f '%%09g {'x' * 58}' %d\"\n"  # 100 bytes per stored line
 WATCHERS, ROUNDS, INBOX_SECONDS = 50, 3, 10
-LONG_FLOWS = Path(__file__).parents[1] / "web/browser/run_flows/long_flows.py"
 STEP_COUNTS = (30, 30_000)
 OPENING_ROUNDS = 15
 

@@ -1,7 +1,6 @@
 """The list of an async run's steps: loops, pages, searches and failures."""
 
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -13,17 +12,16 @@ from graft.client import Client
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from tests.support.servers import open_services
-
-FLOWS = Path(__file__).parent / "browser/run_flows/long_flows.py"
+from tests.web.browser.samples import LONG_FLOWS
 
 
 def at(mark):
-    lines = FLOWS.read_text().splitlines()
+    lines = LONG_FLOWS.read_text().splitlines()
     return f"long_flows.py:{next(number for number, line in enumerate(lines, 1) if line.endswith(f'# {mark}'))}"
 
 
 async def start(api, name, **params):
-    plan = compile_flow(f"{shutil.copy(FLOWS, api.base)}:{name}").plan
+    plan = compile_flow(f"{shutil.copy(LONG_FLOWS, api.base)}:{name}").plan
     await api.service.start_run(Start(plan, params, api.base, "r"))
     await api.engine.wait("r")
 

@@ -8,6 +8,7 @@ from tests.support.forking import graft_command
 from tests.support.waiting import until_sync
 
 FLOWS = Path(__file__).with_name("flows")
+LONG_FLOWS = Path(__file__).with_name("run_flows") / "long_flows.py"
 SUPPORT_AGENT = Path(__file__).with_name("run_flows") / "support_agent.py"
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, THEMES, Ui, open_browser, open_page, wait_until_loaded
 from tests.web.browser.samples import (
+    LONG_FLOWS,
     SUPPORT_AGENT,
     deploy,
     deploy_invoice,
@@ -33,6 +34,7 @@ PAGES = {
     "source": ["/flows/sales-report/source"],
     "runs": ["/runs"],
     "run": ["/run/sales-2026-03-30/step/validate"],
+    "steps": ["/run/parcel-1042", "Steps of the loop"],
     "parked": ["/run/invoice-7"],
     "upgrade": ["/run/invoice-7", "Upgrade"],
     "conversation": ["/run/ticket-31/conversation"],
@@ -84,6 +86,8 @@ def main():
         start_runs(ui)
         deploy_order(Path(scratch), "--server", cluster.servers)
         run_until(ui, "waiting", "order", "checkout-a", number=10482)
+        deploy(f"{LONG_FLOWS}:track", "--server", cluster.servers)
+        run_until(ui, "waiting", "track", "parcel-1042", polls=300)
         deploy(SUPPORT_AGENT, "--server", cluster.servers)
         run_until(ui, "waiting", "support", "ticket-31")
         deploy_invoice(Path(scratch), "--server", cluster.servers)

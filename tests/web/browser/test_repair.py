@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.browser.harness import check_accessibility, serve_ui
-from tests.web.browser.run_page import button, confirm, expect_status, node, region
+from tests.web.browser.run_page import button, confirm, expect_status, node, region, tab
 from tests.web.browser.samples import deploy, run_until, wait_for_status
 
 pytestmark = pytest.mark.release
@@ -93,6 +93,7 @@ def test_last_nights_failures_are_retried_in_bulk_on_the_fixed_version(browser, 
 
         ui.open(page, f"/run/{failed[-1]}")
         expect(page.get_by_role("link", name="v2", exact=True)).to_be_visible()
+        tab(page, "Graph").click()
         node(page, "to_euros", "Succeeded").click()
         expect(region(page, "Step to_euros")).to_contain_text("3 rows")
         franc = region(page, "Step to_euros").get_by_role("row").filter(has_text="CHF")

@@ -40,7 +40,7 @@ function Activity({ call, status }: { call: Call; status: string }) {
 /** The unfinished calls of an async run, with their source lines. */
 export function Present({ run }: { run: Run }) {
   const current = useCalls(run).data?.current;
-  if (!current || run.ended_at) return null;
+  if (!current || run.ended_at || run.is_parked) return null;
   // Between two calls the section stays, so that the page does not jump.
   if (!current.length && run.status !== "running") return null;
   const calls = current.toSorted((a, b) => Number(a.is_deadline) - Number(b.is_deadline));
