@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, THEMES, Ui, open_browser, open_page, wait_until_loaded
+from tests.web.browser.sample_app import open_shop
 from tests.web.browser.samples import (
     LONG_FLOWS,
     SUPPORT_AGENT,
@@ -43,6 +44,8 @@ PAGES = {
     "stream": ["/run/checkout-a/stream"],
     "started": ["/run/checkout-a/started"],
     "inbox": ["/inbox"],
+    "apps": ["/apps"],
+    "app": ["/apps/shop"],
     "cluster": ["/cluster"],
     "jump": ["/", "Jump to"],
     "phone": ["/"],
@@ -93,8 +96,10 @@ def main():
         deploy_invoice(Path(scratch), "--server", cluster.servers)
         park_invoice(ui, Path(scratch), "--server", cluster.servers)
         deploy_invoice(Path(scratch), "--server", cluster.servers, currency="'EUR'")
-        for name in arguments.pages:
-            capture(browser, ui, arguments.directory, name)
+        with open_shop(Path(scratch, "shop"), ui, GRAFT_SERVER=cluster.servers) as shop:
+            shop.overlap_releases()
+            for name in arguments.pages:
+                capture(browser, ui, arguments.directory, name)
 
 
 if __name__ == "__main__":
