@@ -21,7 +21,7 @@ def reserve(item: str) -> int:
 
 
 @app.flow
-async def order(item: str) -> int:
+async def purchase(item: str) -> int:
     '''Reserve an item and wait for its payment.'''
     cents = await reserve(item.upper() if os.environ["RELEASE"] == "v3" else item)
     await graft.signal("paid")
@@ -56,7 +56,7 @@ class Shop:
 
     def order(self, run_id):
         """Start a run, and wait until it needs its payment or a worker."""
-        self._ui.post("/flows/order/runs", run_id=run_id, params={"item": "mug"})
+        self._ui.post("/flows/purchase/runs", run_id=run_id, params={"item": "mug"})
         wait_for_status(self._ui, run_id, "waiting")
 
     def overlap_releases(self):

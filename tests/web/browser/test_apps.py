@@ -67,7 +67,7 @@ def test_releases_workers_and_runs_during_a_rollout(member, page):
     expect(page.get_by_role("radiogroup")).to_have_count(0)
     page.keyboard.press("Escape")
 
-    link(page, "order").click()
+    link(page, "purchase").click()
     expect(page.get_by_role("tab")).to_contain_text(["Activity", "Runs", "Schedules", "Triggers"])
     expect(page.get_by_role("tab")).to_have_count(4)
     expect(page.get_by_text("App shop, release v3")).to_be_visible()
@@ -107,7 +107,7 @@ def test_the_read_only_link_of_a_data_directory_finds_an_app(tmp_path, browser, 
 
         # A killed owner cannot record that the run has lost its worker.
         shop.freeze_worker("v1")
-        run_until(ui, "running", "order", "order-1", item="mug")
+        run_until(ui, "running", "purchase", "order-1", item="mug")
         kill_owner(tmp_path / ".graft")
         expect(rows(page, "Waiting for a worker")).to_contain_text(["order-1"])
         expect(page.get_by_role("region", name="Workers")).to_contain_text("No worker is connected")
