@@ -106,7 +106,7 @@ class OutlineQuery(Inspection[RunOutline]):
         path: Read only this step's descendants, its ancestors and their sibling nodes.
         at: Return the statuses as of this event. Results and errors have no history, and are omitted.
         with_items: List the items of small maps and loops.
-        brief: Of an async flow's finished calls, list only those that affect the run's counts or signals.
+        brief: Of an async flow's finished calls, list only the last of each kind and those that contain steps.
     """
 
     name = "outline"

@@ -8,10 +8,13 @@ from graft.api.inspection import CallQuery, OutlineQuery
 from graft.api.starts import Start
 from graft.app.analysis.inspection.runs import run_detail
 from graft.app.flows.loading import compile_flow
+from graft.app.shared_reads import SharedReads
 from graft.client import Client
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.service.queries.inspection.call_index import CallIndex
 from tests.support.servers import open_services
+from tests.support.web_api import open_api
 from tests.web.browser.samples import LONG_FLOWS
 
 
@@ -122,6 +125,20 @@ async def test_an_indexed_run_is_opened_without_reading_its_finished_steps(api, 
         await api.read(url)
     assert (await api.read("/runs/r"))["counts"]["succeeded"] == 100
     assert len(ordinals) < 10
+
+
+async def test_the_readers_of_a_data_directory_share_an_index(tmp_path, monkeypatch):
+    async with open_api(tmp_path) as api:
+        await start(api, "track", polls=100)
+        expected = await api.service.inspect(CallQuery("r"))
+    reads = SharedReads(str(tmp_path / "data"))
+    async with reads.open() as reader:
+        assert await reader.inspect(CallQuery("r")) == expected
+
+    monkeypatch.setattr(CallIndex, "read_entry", lambda *_: pytest.fail("it built another index"))
+    async with reads.open() as reader:
+        assert await reader.inspect(CallQuery("r")) == expected
+        assert (await reader.summary("r")).waiting == "delivered: signal: delivered"
 
 
 async def test_bad_requests(api):

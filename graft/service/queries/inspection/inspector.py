@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any, Final
 
@@ -29,9 +29,9 @@ from graft.api.runs import WIDE_MAP, RunSummary
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Run, Scope, Step
 from graft.errors import UsageError
-from graft.plan import Node
 from graft.plan.undo_blocks import undo_paths
 from graft.service.queries.artifacts import step_artifacts
 from graft.service.queries.inspection.call_index import CallIndexes, is_met_deadline
@@ -155,8 +155,18 @@ def _is_undone(state: RunState, path: str) -> bool:
     return any(undo.status == "succeeded" for undo in _undo_steps(state, path))
 
 
-def _has_children(node: Node) -> bool:
-    return node.layer(0) is not None or node.action.opens() is not None
+def _representatives(journal: Journal, ordinals: Iterable[int]) -> list[int]:
+    """Return the last of some calls for each name and template, and all the calls that contain other steps."""
+    groups: dict[tuple[str, int], list[int]] = {}
+    for ordinal in ordinals:
+        call = journal.calls[ordinal].call
+        groups.setdefault((call.name, call.template), []).append(ordinal)
+    selected: list[int] = []
+    for group in groups.values():
+        node = journal.template(group[0]).blocks[0].nodes[0]
+        has_children = node.layer(0) is not None or node.action.opens() is not None
+        selected += group if has_children else group[-1:]
+    return selected
 
 
 class _Selection:
@@ -236,9 +246,7 @@ class _Selection:
         index, journal = await self._indexes.read(self._state, scope, self._pacer)
         latest = index.ordinals[-MAX_CALLS:]
         if self._query.brief:
-            by_template = {journal.calls[i].call.template: i for i in latest}
-            nested = {key for key, i in by_template.items() if _has_children(journal.template(i).blocks[0].nodes[0])}
-            latest = [*by_template.values(), *(i for i in latest if journal.calls[i].call.template in nested)]
+            latest = _representatives(journal, latest)
         kept = {*latest, *islice(index.unfinished, MAX_CALLS)}
         kept.update((named, *journal.calls[named].call.after) if named in journal.calls else ())
 
