@@ -131,6 +131,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "RevokeTokens", pb.RevokeTokensRequest(ids=["0" * 32])
     yield "Inspect", pb.InspectRequest(outline={"run_id": "live", "path": "each"})
     yield "Inspect", pb.InspectRequest(items={"run_id": "live", "path": "each", "limit": 10})
+    yield "Inspect", pb.InspectRequest(requests={"run_id": "live", "limit": 10})
+    yield "Inspect", pb.InspectRequest(started={"run_id": "live", "limit": 10})
     yield "Inspect", pb.InspectRequest(events={"run_id": "failed", "limit": 10})
     yield "SliceLogs", pb.LogSliceRequest(query={"run_id": "failed", "limit": 10, "max_files": 10})
     yield "RemoveSchedules", pb.RemoveSchedulesRequest(schedules=["f:nightly"])

@@ -9,10 +9,12 @@ import pytest
 
 import graft
 from graft import flow, signal, task
+from graft.api.inspection import RequestQuery
 from graft.engine import records
 from graft.engine.commands import AddLogChunks
 from graft.engine.driver.state import old_histories
 from graft.errors import RunConflict, UsageError
+from graft.service.local import LocalService
 from graft.service.maintenance import payload_expiry
 from graft.service.maintenance.payload_expiry import VARIABLE, local_retention_ms
 from graft.storage.space import Level
@@ -89,6 +91,17 @@ def rows(site):
 
 def event_paths(site):
     return {event.path for event in site.runs.events("r")}
+
+
+async def test_the_list_of_requests_reports_that_older_ones_have_expired(site):
+    await site.start(desk)
+    await serve(site, "a", "b")
+    page = await LocalService(site.runs).inspect(RequestQuery("r"))
+    assert ([request.id for request in page.requests], page.has_expired) == (["b", "a"], False)
+    await expire(site)
+    await serve(site, "c")
+    page = await LocalService(site.runs).inspect(RequestQuery("r"))
+    assert ([request.id for request in page.requests], page.has_expired) == (["c"], True)
 
 
 @pytest.mark.parametrize("entry", [desk, office])

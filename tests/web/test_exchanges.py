@@ -4,7 +4,10 @@ import pytest
 from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
+from graft.api.inspection import RequestQuery, StartedQuery
 from graft.app.flows.loading import compile_flow
+from graft.client import Client
+from tests.support.servers import open_services
 from tests.support.web_api import as_user
 
 pytestmark = pytest.mark.slow
@@ -108,6 +111,10 @@ async def test_requests_and_started_runs_are_listed_across_a_restart(shop):
     assert [run["run_id"] for run in started] == ["parcel-2", "parcel-1", "parcel-0"]
     assert started[1]["status"] == "succeeded"
     assert (await api.read("/runs/parcel-0/started"))["items"] == []
+
+    async with open_services(api.engine) as address, Client(address) as client:
+        for query in (RequestQuery("r", limit=2), StartedQuery("r", limit=1, below=4)):
+            assert await client.inspect(query) == await api.service.inspect(query)
 
     assert await send(api, "d", "restart") == 200
     await api.post_ok("/runs/r/signal", name="open")

@@ -8,7 +8,7 @@ import graft
 @dataclass
 class Address:
     street: str
-    floor: int | None
+    floor: int | None = None
     note: str = ""
 
 

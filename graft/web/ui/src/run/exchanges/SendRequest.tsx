@@ -54,7 +54,12 @@ function Outcome({ runId, id }: { runId: string; id: string }) {
               </p>
             )}
             {status === "replied" && (typeof value === "string" ? <Code>{value}</Code> : <Json value={value} />)}
-            {status !== "pending" && status !== "replied" && <p className="payload">{asText(value)}</p>}
+            {status === "invalid" && (
+              <p>
+                <Message text={asText(value)} />
+              </p>
+            )}
+            {(status === "rejected" || status === "unanswered") && <p className="payload">{asText(value)}</p>}
           </>
         )}
       </Async>
@@ -110,6 +115,7 @@ function RequestForm({ run, forms, onClose }: FormProps) {
       <fieldset className="request-fields stack" disabled={isPending || isSuccess || !!unconfirmed}>
         <Field label="Request" hint="If the run is busy, the request is buffered until it waits for this name again.">
           <select
+            autoFocus
             value={form.name}
             onChange={({ target }) => setForm(forms.find(({ name }) => name === target.value)!)}
           >
@@ -124,7 +130,12 @@ function RequestForm({ run, forms, onClose }: FormProps) {
           <RequestFields key={form.name} form={form} asJson={asJson} />
         </FieldErrors>
         {hasTypedForm(form) && !isSuccess && (
-          <div>
+          <div className="row">
+            <p className="grow muted small">
+              {!asJson &&
+                form.fields.some(({ required }) => !required) &&
+                "Empty fields are left out. To send null, use JSON."}
+            </p>
             <Button small onClick={() => setPrefersJson(!prefersJson)}>
               {prefersJson ? "Use the form" : "Enter as JSON"}
             </Button>
