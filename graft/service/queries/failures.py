@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from graft.engine.driver.state.view import RunHead, StateView
-from graft.engine.records import END_TOPIC, Run, decode_record, run_key
+from graft.engine.records import END_TOPIC, Run, Step, decode_record, run_key
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, Checkpoint
 from graft.service.queries.search import params_term, schedule_term
 from graft.statuses import BAD
@@ -127,5 +127,5 @@ class FailureFinder:
         return {
             step.peer.no: step.ended_wall
             for step in steps
-            if step.status == "failed" and step.peer is not None and step.peer.topic == END_TOPIC
+            if isinstance(step, Step) and step.status == "failed" and step.peer and step.peer.topic == END_TOPIC
         }
