@@ -14,7 +14,7 @@ from graft.app.stored_runs import POLL_SECONDS, StoredRuns, open_owner, query_de
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.platform.wall_clock import now_ms
-from graft.service.queries.history import RunReader, history_of, replay_unapplied
+from graft.service.queries.history import RunReader, history_of, replay_unapplied, share_caches
 from graft.storage import LOCK, DiskReader, open_reader, read_lock_owner
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class SharedReads:
         """Keep caches between requests for as long as one owner only adds to the state, or nothing changes it."""
         key = store.owner if store.is_held() else self._replay_key
         if self._first_reader is not None and key == self._cache_key:
-            history.share_caches(self._first_reader)
+            share_caches(self._first_reader, history)
         else:
             self._first_reader = history
             self._cache_key = key

@@ -262,11 +262,6 @@ class RunReader:
 
         return Inspector(self._view, self._values, self._waits, self._summary, self._checkpoint)
 
-    def share_caches(self, other: RunReader) -> None:
-        """Use the journals and call indexes of another reader of the same store, which take a scan to build."""
-        self._view.journals = other._view.journals
-        self._inspector.indexes = other._inspector.indexes
-
     async def assess(self, run_id: str, now: int | None) -> RunAssessment:
         """Compare a run with earlier ones. `now` (wall ms) is None if the engine has stopped. Raises UnknownRun."""
         try:
@@ -463,6 +458,12 @@ class RunReader:
         if run is None:
             raise UnknownRun(f"there is no run {run_id}", hint="see `graft runs`")
         return run
+
+
+def share_caches(source: RunReader, target: RunReader) -> None:
+    """Give a reader the journals and call indexes of another reader of its store, since they take a scan to build."""
+    target._view.journals = source._view.journals
+    target._inspector.indexes = source._inspector.indexes
 
 
 class StoredWaitInspector(WaitInspector):
