@@ -220,8 +220,11 @@ async def check_owner_access(teams, home, issued):
         assert "forbidden" in failed.pop("get_regions")  # needs a cluster-wide role
     for name in ("preview_table", "download_table"):
         assert "there is no table" in failed.pop(name)
+    assert "forbidden" in failed.pop("get_reply")  # needs the author role
     # These do not apply to the arguments.
-    assert failed.keys() <= {"get_approval_form", "list_items", "get_flow_changes", "get_file_diff"}, failed
+    assert failed.keys() <= {"get_approval_form", "list_items", "list_calls", "get_flow_changes", "get_file_diff"}, (
+        failed
+    )
 
 
 @pytest.fixture(autouse=True)

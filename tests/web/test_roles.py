@@ -25,7 +25,8 @@ async def check_routes(client, role, root=""):
     for route in PROTECTED:
         status = (await call(client, route, root)).status_code
         actual[route.name] = status if status in (401, 403) or status >= 500 else "allowed"
-        expected[route.name] = 401 if role is None else 403 if role == "viewer" and route.method != "GET" else "allowed"
+        is_for_viewers = route.method == "GET" and route.name != "get_reply"  # A reply is for those who may request it.
+        expected[route.name] = 401 if role is None else 403 if role == "viewer" and not is_for_viewers else "allowed"
     assert actual == expected
     for route in sorted(set(all_routes()) - set(PROTECTED), key=lambda route: (route.method == "DELETE", route.name)):
         response = await call(client, route, root)

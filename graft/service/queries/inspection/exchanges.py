@@ -16,7 +16,7 @@ from graft.api.runs import RunSummary
 from graft.engine.driver.state.interaction import receiver_of, stored_request
 from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.operations.interaction import request_number
-from graft.engine.records import NONE, REQUEST, Run, decode_record, run_key, slot_key
+from graft.engine.records import NONE, REQUEST, Run, Step, decode_record, run_key, slot_key
 from graft.errors import RunConflict
 from graft.plan.calls import REQUEST_PREFIX
 from graft.plan.tags import displayed
@@ -107,7 +107,8 @@ async def find_started(
     starter = state.run
     candidates: set[int] = set()
     for _, data in view.pages("steps", run_key(starter.no), run_key(starter.no + 1), group=run_key(starter.no)):
-        peer = decode_record("steps", data).peer
+        step = decode_record("steps", data)
+        peer = step.peer if isinstance(step, Step) else None
         if peer is not None and (no := view.run_no(peer.id)) is not None:
             candidates.add(no)
         if pacer.is_due():
