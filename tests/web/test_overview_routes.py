@@ -17,7 +17,10 @@ async def test_overview(api, monkeypatch):
     await api.run("nodes.a.wait = 'approval'", "asks", name="fixed")
     await api.schedule("schedules = [{ every = '1d' }]\n" + VALUE)
     overview = await api.read("/overview")
-    assert [(flow["run"]["run_id"], flow["failures"]) for flow in overview["failing"]] == [("broken3", 2)]
+    assert [(flow["run"]["run_id"], flow["failures"]) for flow in overview["failing"]] == [
+        ("fixed0", 1),
+        ("broken3", 3),
+    ]
     assert [[row["run_id"] for row in overview[key]] for key in ("running", "waiting", "late")] == [
         ["slow"],
         ["asks"],

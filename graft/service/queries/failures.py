@@ -3,9 +3,8 @@
 A failed run is failing until one of these holds:
 
 - A user has dismissed it.
-- A later run of the same work has succeeded. For a scheduled run, that is a run of its schedule for the same or a later
-  time, so a backfill of earlier dates clears nothing. For any other, it is a run of its flow with equal params and an
-  equal alias that started after the failure.
+- It was scheduled, and a run of its schedule for the same or a later time has succeeded. So a backfill of earlier dates
+  clears nothing. Nor does any other success, even with equal params: two customers can order the same thing.
 - The run that started it has received the failure, and has not failed itself.
 
 Only dismissals are stored. The rest is derived, so that it also holds for the runs of earlier releases.
@@ -21,7 +20,7 @@ from typing import Final, NamedTuple
 from graft.engine.driver.state.view import RunHead, StateView
 from graft.engine.records import END_TOPIC, Run, Step, decode_record, run_key
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, Checkpoint
-from graft.service.queries.search import params_term, schedule_term
+from graft.service.queries.search import schedule_term
 from graft.statuses import BAD
 
 MAX_STARTER_STEPS: Final = 10_000  # A failure that a later step has received stays listed.
@@ -29,11 +28,15 @@ CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
 
 
 class _Work(NamedTuple):
-    """A run, an index term for what it does, and a time that orders it among the other runs with that term."""
+    """A scheduled run, the index term of its schedule, and its scheduled time."""
 
     run: int
     term: str
     time: int
+
+    @classmethod
+    def of(cls, run: Run) -> _Work:
+        return cls(run.no, schedule_term(run), run.scheduled_time)
 
     def follows(self, other: _Work) -> bool:
         return self.run > other.run and self.time >= other.time
@@ -56,7 +59,7 @@ class FailureFinder:
         """Return the numbers of the failing runs."""
         runs = (self._view.run(head.no) for head in heads if head.status in BAD)
         failed = [run for run in runs if run is not None and not run.dismissed and not self._is_handled(run)]
-        failures = self._not_superseded(map(self._failed_work, failed))
+        failures = self._not_superseded(_Work.of(run) for run in failed if run.scheduled_time)
         oldest = min((failure.run for failure in failures), default=0)
         below = None
         while failures and (below is None or below > oldest):
@@ -64,18 +67,13 @@ class FailureFinder:
             if self._candidates is not None:
                 page = await self._candidates.lookup([" ".join({failure.term for failure in failures})], below)
             if page.numbers is None:
-                numbers = await self._scan({run.name for run in failed}, below, oldest)
+                numbers = await self._scan({run.name for run in failed if run.scheduled_time}, below, oldest)
             else:
                 numbers = [head.no for head in self._view.heads_of(page.numbers) if head.status == "succeeded"]
             await self._read_successes(numbers)
             failures = self._not_superseded(failures)
             below = page.low
-        return {failure.run for failure in failures}
-
-    def _failed_work(self, run: Run) -> _Work:
-        if run.scheduled_time:
-            return _Work(run.no, schedule_term(run), run.scheduled_time)
-        return _Work(run.no, params_term(self._view, run), run.ended_wall)
+        return {run.no for run in failed if not run.scheduled_time}.union(failure.run for failure in failures)
 
     def _not_superseded(self, failures: Iterable[_Work]) -> list[_Work]:
         return [failure for failure in failures if not self._is_superseded(failure)]
@@ -97,10 +95,8 @@ class FailureFinder:
     async def _read_successes(self, numbers: Sequence[int]) -> None:
         for count, number in enumerate(numbers, 1):
             run = self._view.run(number)
-            if run is not None and run.status == "succeeded":
-                self._remember(_Work(number, params_term(self._view, run), run.started_wall))
-                if run.scheduled_time:
-                    self._remember(_Work(number, schedule_term(run), run.scheduled_time))
+            if run is not None and run.status == "succeeded" and run.scheduled_time:
+                self._remember(_Work.of(run))
             if count % CHECKPOINT_INTERVAL == 0:
                 await self._checkpoint()
 

@@ -142,12 +142,6 @@ def _hash_term(fact: str) -> str:
     return "x" + blake2b(fact.encode(errors="replace"), digest_size=8).hexdigest()
 
 
-def params_term(view: StateView, run: Run) -> str:
-    """Return the term that is shared by the runs of a flow with equal params and an equal alias."""
-    work = f"{run.name}\0{run.alias}\0".encode(errors="replace") + (view.params(run.no, 0) or b"")
-    return "w" + blake2b(work, digest_size=16).hexdigest()
-
-
 def schedule_term(run: Run) -> str:
     """Return the term that is shared by the scheduled runs of a schedule."""
     return _hash_term(f"scheduled by {run.name}\0{run.schedule}")
@@ -162,10 +156,8 @@ def index_terms(view: StateView, run: Run) -> set[str]:
     fields |= {f"labels.{name}": value for name, value in details.labels.items()}
     facts = {term for name, value in fields.items() if (term := _equality_term(name, value)) is not None}
     facts.update(_bucket_term(bits, run.started_wall >> bits) for bits in BUCKET_BITS)
-    if run.status == "succeeded":  # These terms find the success that supersedes a failure.
-        facts.add(params_term(view, run))
-        if run.scheduled_time:
-            facts.add(schedule_term(run))
+    if run.status == "succeeded" and run.scheduled_time:  # This finds the success that supersedes a failure.
+        facts.add(schedule_term(run))
     text = searched_text(run.id, run.alias, run.name, plain_reason(run.reason), details)
     return facts.union(tokenize(text), tokenize(run_causes(view, run)))
 

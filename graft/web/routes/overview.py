@@ -32,7 +32,7 @@ MAX_RUNS_PER_FLOW: Final = 5
 
 @frozen
 class FailingFlow:
-    """A flow with failed runs that are not dismissed, handled by their starter or superseded by the same work.
+    """A flow with failed runs that are not dismissed, handled by their starter or superseded by their schedule.
 
     Attributes:
         failures: Their number, up to 100. `has_more` is true if there are more.
