@@ -1,4 +1,4 @@
-"""Capture every page in both themes, on a three-member cluster with sample runs.
+"""Capture every page in both themes and at the width of a phone, on a three-member cluster with sample runs.
 
 python -m tests.web.browser.screenshots DIRECTORY [PAGE ...]
 """
@@ -48,7 +48,6 @@ PAGES = {
     "app": ["/apps/shop"],
     "cluster": ["/cluster"],
     "jump": ["/", "Jump to"],
-    "phone": ["/"],
 }
 
 
@@ -67,7 +66,7 @@ def start_runs(ui):
 
 def capture(browser, ui, directory, name):
     path, *buttons = PAGES[name]
-    with open_page(browser, **({"viewport": PHONE} if name == "phone" else {})) as page:
+    with open_page(browser) as page:
         ui.open(page, path)
         for button in buttons:
             page.get_by_role("button", name=button).click()
@@ -75,6 +74,8 @@ def capture(browser, ui, directory, name):
         for theme in THEMES:
             page.emulate_media(color_scheme=theme)
             page.screenshot(path=directory / f"{name}-{theme}.png")
+        page.set_viewport_size(PHONE)
+        page.screenshot(path=directory / f"{name}-phone.png")
 
 
 def main():

@@ -38,7 +38,7 @@ def test_from_an_order_number_to_a_finished_run(browser, page, tmp_path):
         ui.open(page)
         page.get_by_role("button", name="Jump to").click()
         page.get_by_role("combobox").fill("10482")
-        expect(page.get_by_role("option", name="checkout-a", selected=True)).to_be_visible()
+        expect(page.get_by_role("option", name="checkout-a", selected=True)).to_contain_text("number=10482")
         expect(page.get_by_role("option", name="checkout-b")).to_have_count(0)
         page.keyboard.press("Enter")
 
@@ -50,6 +50,10 @@ def test_from_an_order_number_to_a_finished_run(browser, page, tmp_path):
         expect(button(page, "Send signal")).to_have_count(0)
 
         dialog = open_request_form(page, "12 Mill Road")
+        expect(dialog.get_by_label("speed").locator("option:checked")).to_have_text("Use the default")
+        dialog.get_by_label("floor").fill("abc")
+        button(dialog, "Send request").click()
+        expect(dialog).to_contain_text("expected a number")
         dialog.get_by_label("floor").fill("3")
         button(dialog, "Send request").dblclick()
         expect(outcome(page)).to_contain_text(re.compile('Answered.*"tracking": "TR-77",.*"floor": 3', re.DOTALL))
@@ -60,6 +64,9 @@ def test_from_an_order_number_to_a_finished_run(browser, page, tmp_path):
         tab(page, "Requests").click()
         expect(listed_requests(page)).to_have_text([re.compile("Answered.*12 Mill Road.*TR-77")])
         check_accessibility(page)
+
+        ui.open(page, "/run/checkout-a?at=1")
+        expect(region(page, "Published state")).to_contain_text("Latest, not at this event")
 
 
 @pytest.mark.release

@@ -1,6 +1,7 @@
 """An order that waits for a corrected address."""
 
 from dataclasses import dataclass
+from typing import Literal
 
 import graft
 
@@ -10,6 +11,7 @@ class Address:
     street: str
     floor: int | None = None
     note: str = ""
+    speed: Literal["standard", "express"] = "standard"
 
 
 @graft.task

@@ -22,6 +22,9 @@ const TEXT_TYPES: Record<string, string> = {
   bytes: "10MiB",
 };
 
+/** The `kind` of a field that `readValues` returns as a number instead of as text. */
+export const JSON_NUMBER = "number";
+
 const choicesOf = (spec: ValueSpec) =>
   spec.choices.length ? spec.choices : spec.kind === "bool" ? [true, false] : undefined;
 const isText = (spec: ValueSpec) => !choicesOf(spec) && spec.kind in TEXT_TYPES;
@@ -32,7 +35,7 @@ function toText(spec: ValueSpec, value: unknown): string {
   return isText(spec) ? asText(value).replace(/\r\n?/g, "\n") : JSON.stringify(value);
 }
 
-function control(spec: ValueSpec, given: unknown) {
+function control(spec: ValueSpec, given: unknown, emptyLabel: string) {
   const type = spec.kind;
   const initial = toText(spec, given === undefined ? spec.default : given);
   const clearable = type === "string" || spec.nullable;
@@ -45,7 +48,7 @@ function control(spec: ValueSpec, given: unknown) {
   if (choices)
     return (
       <select {...common}>
-        {(!initial || spec.nullable) && <option value="">{spec.required ? "Choose…" : "None"}</option>}
+        {(!initial || spec.nullable) && <option value="">{spec.required ? "Choose…" : emptyLabel}</option>}
         {choices.map((choice) => (
           <option key={JSON.stringify(choice)} value={JSON.stringify(choice)}>
             {asText(choice)}
@@ -60,14 +63,21 @@ function control(spec: ValueSpec, given: unknown) {
   return <input {...common} type={type === "date" ? "date" : "text"} placeholder={TEXT_TYPES[type]} />;
 }
 
-export function ValueFields({ specs, values }: { specs: readonly ValueSpec[]; values?: Values }) {
+interface Props {
+  specs: readonly ValueSpec[];
+  values?: Values;
+  /** The label of the empty choice of an optional field. */
+  emptyLabel?: string;
+}
+
+export function ValueFields({ specs, values, emptyLabel = "None" }: Props) {
   return specs.map((spec) => {
     const note = [!choicesOf(spec) && spec.type, spec.required && "required"].filter(Boolean).join(" · ");
     const text = toText(spec, values?.get(spec.name) ?? spec.default);
     const warning = withoutBidi(text) !== text && `The value had characters that reorder text: ${text}`;
     return (
       <Field key={spec.name} label={spec.name} note={note} hint={warning || spec.doc}>
-        {control(spec, values?.get(spec.name))}
+        {control(spec, values?.get(spec.name), emptyLabel)}
       </Field>
     );
   });
@@ -89,7 +99,8 @@ export function readValues(specs: readonly ValueSpec[], form: FormData, values?:
       if (given !== undefined && text === toText(spec, given)) entries.push([spec.name, given]);
       else if (text !== toText(spec, spec.default)) entries.push([spec.name, readValue(spec, text)]);
     } catch {
-      errors.set(valueControl(spec.name), `expected ${spec.type} as JSON. Strings need double quotes.`);
+      const expected = spec.kind === JSON_NUMBER ? "a number" : `${spec.type} as JSON. Strings need double quotes`;
+      errors.set(valueControl(spec.name), `expected ${expected}.`);
     }
   }
   if (errors.size) throw new FormError("Some values are not valid JSON.", errors);

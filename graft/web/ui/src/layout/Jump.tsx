@@ -1,5 +1,5 @@
 import { Boxes, Search, Workflow } from "lucide-react";
-import { type KeyboardEvent as ReactKeyboardEvent, useEffect, useState } from "react";
+import { type KeyboardEvent as ReactKeyboardEvent, type ReactNode, useEffect, useState } from "react";
 import { useNavigate } from "react-router";
 import { useApps, useHasApps } from "../apps/queries";
 import { Button, Dialog, shownStatus, StatusIcon } from "../components";
@@ -7,11 +7,20 @@ import { useFlows } from "../flows/queries";
 import { useDebounced } from "../lib/search";
 import { appUrl, flowUrl, runUrl } from "../lib/urls";
 import { useRuns } from "../runs/queries";
+import { Params } from "../runs/RunList";
 
 const MAX_MATCHES = 5; // of each kind
 const WORD = /[\p{L}\p{N}_]/u;
 
-function useDestinations(text: string) {
+interface Destination {
+  to: string;
+  icon: ReactNode;
+  label: string;
+  note: string;
+  details?: ReactNode;
+}
+
+function useDestinations(text: string): Destination[] {
   const flows = useFlows({ live: false }).data ?? [];
   const apps = useApps({ live: false, enabled: useHasApps() }).data ?? [];
   const matches = ({ name }: { name: string }) => name.toLowerCase().includes(text.toLowerCase());
@@ -39,6 +48,7 @@ function useDestinations(text: string) {
       icon: <StatusIcon status={shownStatus(run)} />,
       label: run.run_id,
       note: run.alias ? `@${run.alias} · ${run.name}` : run.name,
+      details: <Params params={run.params} />,
     })),
     { to: `/runs?${new URLSearchParams({ search: text })}`, icon: <Search />, label: "Search all runs", note: text },
   ];
@@ -78,7 +88,7 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
         }}
       />
       <div id="jump" className="jump-results" role="listbox" aria-label="Matches">
-        {destinations.map(({ to, icon, label, note }, index) => (
+        {destinations.map(({ to, icon, label, note, details }, index) => (
           <div
             key={to}
             id={`jump-${index}`}
@@ -88,7 +98,10 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
             onClick={() => open(index)}
           >
             {icon}
-            <span className="grow truncate">{label}</span>
+            <span className="grow truncate">
+              {label}
+              {details}
+            </span>
             <span className="muted small truncate">{note}</span>
           </div>
         ))}

@@ -21,7 +21,7 @@ export const runDetails = (run: Schemas["RunRow"]) =>
   (run.awaited_run && `run: ${run.awaited_run}`) ||
   run.reason.replace(/^a step failed: /, "");
 
-function Params({ params }: Pick<Run, "params">) {
+export function Params({ params }: Pick<Run, "params">) {
   const entries = Object.entries(params);
   return (
     <span className="runs-params truncate" title={entries.map((entry) => entry.join("=")).join("\n")}>

@@ -34,7 +34,7 @@ function Verdict({ check }: { check: Check }) {
       <div className="upgrade-verdict stack">
         <strong>
           {isRefused
-            ? `The run cannot move to ${target}. Nothing has changed.`
+            ? `The run cannot move to ${target}. It stays as it is.`
             : `The run was not checked, and parks if ${target} cannot replay it.`}
         </strong>
         {[check.message, check.hint].filter(Boolean).map((text, index) => (

@@ -17,6 +17,9 @@ import { takesRequests } from "./names";
 import { OutcomeBadge, useReply } from "./replies";
 import { hasTypedForm, readRequestData, RequestFields } from "./RequestFields";
 
+/** How long to wait for the reply before showing the request as pending. */
+const WAIT_SECONDS = 5;
+
 const newRequestId = () =>
   [...crypto.getRandomValues(new Uint8Array(8))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 
@@ -26,10 +29,12 @@ interface RequestBody {
   data: unknown;
 }
 
-/** Send a request, and return once the run has accepted it. */
+/** Send a request, and return once the run has replied, or has accepted it and is slow to reply. */
 async function sendRequest(runId: string, body: RequestBody) {
   try {
-    await unwrap(api.POST("/api/v1/runs/{run_id}/request", { ...forRun(runId), body: { ...body, wait: 0 } }));
+    await unwrap(
+      api.POST("/api/v1/runs/{run_id}/request", { ...forRun(runId), body: { ...body, wait: WAIT_SECONDS } }),
+    );
   } catch (error) {
     // The response may have been lost, and a pending or rejected request is reported as an error too.
     const reply = await unwrap(api.GET("/api/v1/runs/{run_id}/reply", forRun(runId, { id: body.id }))).catch(
@@ -134,7 +139,7 @@ function RequestForm({ run, forms, onClose }: FormProps) {
             <p className="grow muted small">
               {!asJson &&
                 form.fields.some(({ required }) => !required) &&
-                "Empty fields are left out. To send null, use JSON."}
+                "Empty fields get their defaults. To send null, use JSON."}
             </p>
             <Button small onClick={() => setPrefersJson(!prefersJson)}>
               {prefersJson ? "Use the form" : "Enter as JSON"}
