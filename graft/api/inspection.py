@@ -162,6 +162,10 @@ class CallRow:
         is_deadline: True if it is the timer of a timeout.
         failures: The number of failed steps inside it. Without any, it is 1 if the step itself failed.
         undo_status: The status of the step that undoes it, or "".
+        parks_run: True if it is parked because the code cannot continue it, which parks the run.
+        has_continued: True if it has failures, and the flow is known to have continued after all of them.
+        request_id: The id of the request that it has received, or "".
+        request_status: `replied`, `rejected` or `invalid` once that request has such an outcome, or "".
     """
 
     path: str
@@ -179,6 +183,10 @@ class CallRow:
     is_deadline: bool
     failures: int
     undo_status: str
+    parks_run: bool
+    has_continued: bool
+    request_id: str
+    request_status: str
 
 
 @frozen
@@ -190,6 +198,7 @@ class CallLoop:
         line: The source location of its most frequent call.
         failures: The number of failed steps in it.
         unfinished: The number of its unfinished calls, the first of which are in `current`.
+        has_continued: As in `CallRow`.
     """
 
     start: int
@@ -200,6 +209,7 @@ class CallLoop:
     failures: int
     unfinished: int
     current: tuple[CallRow, ...]
+    has_continued: bool
 
 
 @frozen
@@ -221,6 +231,7 @@ class CallSlice:
         failures: The number of failed steps, including caught ones and those in sub-flows and maps.
         restarts: The number of times that it has called `graft.restart`.
         current: Up to 20 unfinished calls, including those of async sub-flows.
+        has_continued: As in `CallRow`.
     """
 
     entries: tuple[CallEntry, ...] = ()
@@ -231,6 +242,7 @@ class CallSlice:
     failures: int = 0
     restarts: int = 0
     current: tuple[CallRow, ...] = ()
+    has_continued: bool = False
 
 
 @frozen
@@ -245,6 +257,7 @@ class CallQuery(Inspection[CallSlice]):
         start: Match only the positions from this one up to `end`, such as those of a loop.
         before: Select the last matches before this position.
         after: Select the first matches from this position on.
+        step: Select only the call whose step has this name, whatever the other filters are.
     """
 
     name = "calls"
@@ -259,6 +272,7 @@ class CallQuery(Inspection[CallSlice]):
     before: int | None = None
     after: int | None = None
     limit: int = MAX_PAGE
+    step: str = ""
 
 
 @frozen

@@ -66,7 +66,9 @@ async def test_a_loop_is_one_row_that_is_paged_and_searched(api):
         after = inside["later"]
     assert paths == ["poll", *(f"poll-{number}" for number in range(2, 31))]
 
-    assert loop["failures"] == 1
+    assert (loop["failures"], loop["has_continued"], page["has_continued"]) == (1, True, True)
+    assert rows(await api.read("/runs/r/calls", step="poll-3")) == ["poll-3"]
+    assert rows(await api.read("/runs/r/calls", step="absent")) == []
     assert rows(await api.read("/runs/r/calls", failed=True)) == ["poll-8"]
     assert rows(await api.read("/runs/r/calls", search="a-1042")) == ["reserve"]
     assert rows(await api.read("/runs/r/calls", search="POLL-3")) == ["poll-3", "poll-30"]
@@ -101,11 +103,53 @@ async def test_the_list_follows_a_run_through_a_failure_and_a_retry(api):
     await send(api, 7)
     page = await api.read("/runs/r/calls", failed=True)
     assert (rows(page), page["current"]) == (["poll-6"], [])
+    assert not page["has_continued"]
+    assert not page["entries"][0]["call"]["has_continued"]
 
     await api.post_ok("/runs/r/retry", path="number-6")
     await api.engine.wait("r")
     page = await api.read("/runs/r/calls")
     assert (page["failures"], page["counts"]) == (0, {"succeeded": 10, "waiting": 1})
+
+
+CATCHES = """
+import graft
+
+@graft.task
+async def charge() -> None:
+    raise ValueError("declined")
+
+@graft.flow
+async def pay() -> None:
+    try:
+        await charge()
+    except ValueError:
+        await graft.signal("number")
+    await graft.signal("number")
+    try:
+        await charge()
+    except ValueError:
+        pass
+
+@graft.flow
+async def order() -> None:
+    await pay()
+"""
+
+
+async def test_a_flow_has_continued_only_once_it_has_left_the_handler(api):
+    async def has_continued(step):
+        [entry] = (await api.read("/runs/r/calls", path="pay", step=step))["entries"]
+        return entry["call"]["has_continued"], (await api.read("/runs/r/calls"))["has_continued"]
+
+    (api.base / "catches.py").write_text(CATCHES)
+    await api.service.start_run(Start(compile_flow(f"{api.base / 'catches.py'}:order").plan, {}, api.base, "r"))
+    await api.engine.wait("r")
+    assert await has_continued("charge") == (False, False)
+    await send(api, 1)
+    assert await has_continued("charge") == (True, True)
+    await send(api, 2)
+    assert await has_continued("charge-2") == (True, True)
 
 
 async def test_an_indexed_run_is_opened_without_reading_its_finished_steps(api, monkeypatch):

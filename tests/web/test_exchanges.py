@@ -86,6 +86,9 @@ async def test_requests_and_started_runs_are_listed_across_a_restart(shop):
     await api.post_ok("/runs/r/signal", name="open")
     assert await send(api, "c", 7) == 400
     assert await outcomes(api) == [("c", "invalid"), ("b", "rejected"), ("a", "replied")]
+    calls = [entry["call"] for entry in (await api.read("/runs/r/calls", search="address"))["entries"]]
+    received = [(call["request_id"], call["request_status"]) for call in calls if call["status"] == "succeeded"]
+    assert received == [("a", "replied"), ("b", "rejected"), ("c", "invalid")]
     _, rejected, large = await read_pages(api, "/runs/r/requests")
     assert rejected["data"] == {"street": "nowhere", "floor": 2}
     assert rejected["note"].startswith("sent by")

@@ -11,6 +11,7 @@ from graft.app.flows.loading import compile_flow
 from graft.app.recovery import preview_resolution
 from graft.cli import main
 from graft.cli.render.summary import next_commands
+from graft.engine.calls import MAX_REASON
 from graft.errors import RunConflict
 from tests.support.servers import open_services
 from tests.support.waiting import until
@@ -62,7 +63,7 @@ async def park(api):
     await deploy(api, item=f"open({str(file)!r}).read()", suffix="!")
     await api.post_ok("/runs/r/pause")
     await api.post_ok("/runs/r/upgrade", version=2)
-    file.write_text("coffee")
+    file.write_text("coffee with a name that makes the reason longer than a step can store")
     await api.post_ok("/runs/r/unpause")
     await until(lambda: api.engine.summary("r").is_parked)
     return file
@@ -78,6 +79,9 @@ async def test_a_parked_run_is_labelled_everywhere_and_continues_after_an_upgrad
     assert await listed(api, status="waiting", parked=False, sort="oldest") == ["exhausted"]
     items = {item["run_id"]: (item["kind"], item["parks_run"]) for item in (await api.read("/inbox"))["items"]}
     assert items == {"r": ("parked", True), "exhausted": ("parked", False)}
+    [item] = (await api.read("/inbox", run_id="r"))["items"]
+    assert item["ask"] == "gave up: " + (await api.read("/runs/r/step", path="flow"))["error"]["title"]
+    assert len(item["ask"]) > MAX_REASON
     assert [node["path"] for node in (await api.read("/runs/r/graph"))["nodes"] if node["parks_run"]] == ["flow"]
 
     async def graft(*arguments):

@@ -88,12 +88,15 @@ def _parked_items(
         path = paths.path(run.no, step.scope, step.ordinal)
         node = paths.node(values.scope(run.no, step.scope), step.ordinal)
         parks_run = awaits_code(step, node)
+        # The step's reason has only the start of the cause, and its error has all of it.
         if step.release and parks_run:
-            # The step's reason has only the start of the cause.
             cause = step.reason.removeprefix(f"{GAVE_UP}: ") if step.error is None else step.error.title
             text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
             return InboxItem(run.id, run.name, path, "unreplayable", text, since, parks_run=True)
-        return InboxItem(run.id, run.name, path, "parked", step_reason(view, step), since, parks_run=parks_run)
+        reason = step_reason(view, step)
+        if parks_run and step.error is not None and (whole := f"{GAVE_UP}: {step.error.title}").startswith(step.reason):
+            reason = whole
+        return InboxItem(run.id, run.name, path, "parked", reason, since, parks_run=parks_run)
 
     for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
         for event in batch.events:

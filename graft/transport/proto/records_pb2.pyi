@@ -572,7 +572,7 @@ class ItemQuery(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., at: _Optional[int] = ..., status: _Optional[str] = ..., search: _Optional[str] = ..., start: _Optional[int] = ..., limit: _Optional[int] = ..., slowest: bool = ...) -> None: ...
 
 class CallQuery(_message.Message):
-    __slots__ = ("run_id", "path", "search", "failed", "start", "end", "before", "after", "limit")
+    __slots__ = ("run_id", "path", "search", "failed", "start", "end", "before", "after", "limit", "step")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     SEARCH_FIELD_NUMBER: _ClassVar[int]
@@ -582,6 +582,7 @@ class CallQuery(_message.Message):
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     search: str
@@ -591,7 +592,8 @@ class CallQuery(_message.Message):
     before: int
     after: int
     limit: int
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., search: _Optional[str] = ..., failed: bool = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    step: str
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., search: _Optional[str] = ..., failed: bool = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ..., step: _Optional[str] = ...) -> None: ...
 
 class EventQuery(_message.Message):
     __slots__ = ("run_id", "paths", "what", "search", "cursor", "reverse", "limit")
@@ -707,7 +709,7 @@ class EventSlice(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[EventView, _Mapping]]] = ..., has_more: bool = ..., total: _Optional[int] = ...) -> None: ...
 
 class CallSlice(_message.Message):
-    __slots__ = ("entries", "earlier", "later", "total", "counts", "failures", "restarts", "current")
+    __slots__ = ("entries", "earlier", "later", "total", "counts", "failures", "restarts", "current", "has_continued")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -723,6 +725,7 @@ class CallSlice(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     RESTARTS_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
+    HAS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[CallEntry]
     earlier: int
     later: int
@@ -731,7 +734,8 @@ class CallSlice(_message.Message):
     failures: int
     restarts: int
     current: _containers.RepeatedCompositeFieldContainer[CallRow]
-    def __init__(self, entries: _Optional[_Iterable[_Union[CallEntry, _Mapping]]] = ..., earlier: _Optional[int] = ..., later: _Optional[int] = ..., total: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., failures: _Optional[int] = ..., restarts: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ...) -> None: ...
+    has_continued: bool
+    def __init__(self, entries: _Optional[_Iterable[_Union[CallEntry, _Mapping]]] = ..., earlier: _Optional[int] = ..., later: _Optional[int] = ..., total: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., failures: _Optional[int] = ..., restarts: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ..., has_continued: bool = ...) -> None: ...
 
 class CallEntry(_message.Message):
     __slots__ = ("call", "loop")
@@ -742,7 +746,7 @@ class CallEntry(_message.Message):
     def __init__(self, call: _Optional[_Union[CallRow, _Mapping]] = ..., loop: _Optional[_Union[CallLoop, _Mapping]] = ...) -> None: ...
 
 class CallLoop(_message.Message):
-    __slots__ = ("start", "end", "names", "other_names", "line", "failures", "unfinished", "current")
+    __slots__ = ("start", "end", "names", "other_names", "line", "failures", "unfinished", "current", "has_continued")
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     NAMES_FIELD_NUMBER: _ClassVar[int]
@@ -751,6 +755,7 @@ class CallLoop(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     UNFINISHED_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
+    HAS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     start: int
     end: int
     names: _containers.RepeatedScalarFieldContainer[str]
@@ -759,10 +764,11 @@ class CallLoop(_message.Message):
     failures: int
     unfinished: int
     current: _containers.RepeatedCompositeFieldContainer[CallRow]
-    def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., other_names: _Optional[int] = ..., line: _Optional[str] = ..., failures: _Optional[int] = ..., unfinished: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ...) -> None: ...
+    has_continued: bool
+    def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., other_names: _Optional[int] = ..., line: _Optional[str] = ..., failures: _Optional[int] = ..., unfinished: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ..., has_continued: bool = ...) -> None: ...
 
 class CallRow(_message.Message):
-    __slots__ = ("path", "kind", "status", "reason", "line", "arguments", "attempt", "started_at", "took_ms", "due_at", "other_run", "is_async_flow", "is_deadline", "failures", "undo_status")
+    __slots__ = ("path", "kind", "status", "reason", "line", "arguments", "attempt", "started_at", "took_ms", "due_at", "other_run", "is_async_flow", "is_deadline", "failures", "undo_status", "parks_run", "has_continued", "request_id", "request_status")
     PATH_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -778,6 +784,10 @@ class CallRow(_message.Message):
     IS_DEADLINE_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     UNDO_STATUS_FIELD_NUMBER: _ClassVar[int]
+    PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
+    HAS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_STATUS_FIELD_NUMBER: _ClassVar[int]
     path: str
     kind: str
     status: str
@@ -793,7 +803,11 @@ class CallRow(_message.Message):
     is_deadline: bool
     failures: int
     undo_status: str
-    def __init__(self, path: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., reason: _Optional[str] = ..., line: _Optional[str] = ..., arguments: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., took_ms: _Optional[int] = ..., due_at: _Optional[int] = ..., other_run: _Optional[str] = ..., is_async_flow: bool = ..., is_deadline: bool = ..., failures: _Optional[int] = ..., undo_status: _Optional[str] = ...) -> None: ...
+    parks_run: bool
+    has_continued: bool
+    request_id: str
+    request_status: str
+    def __init__(self, path: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., reason: _Optional[str] = ..., line: _Optional[str] = ..., arguments: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., took_ms: _Optional[int] = ..., due_at: _Optional[int] = ..., other_run: _Optional[str] = ..., is_async_flow: bool = ..., is_deadline: bool = ..., failures: _Optional[int] = ..., undo_status: _Optional[str] = ..., parks_run: bool = ..., has_continued: bool = ..., request_id: _Optional[str] = ..., request_status: _Optional[str] = ...) -> None: ...
 
 class RunAssessment(_message.Message):
     __slots__ = ("anomalies", "remaining_ms", "baseline_runs", "is_partial")

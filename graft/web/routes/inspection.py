@@ -122,16 +122,17 @@ async def list_calls(
     before: Position | None = None,
     after: Position | None = None,
     limit: Limit = 50,
+    step: StepPath = "",
 ) -> CallSlice:
     """List the latest steps that an async run, or its async sub-flow at `path`, has called. A loop is one entry.
 
     Pass a loop's `start` and `end` to list its calls. `search` matches a part of the name, the arguments or the source
     location, and `failed` the calls that failed or contain a failure. For other pages, pass the response's `earlier`
-    as `before`, or its `later` as `after`.
+    as `before`, or its `later` as `after`. `step` selects only the call with that name.
     """
     if before is not None and after is not None:
         raise UsageError("`before` and `after` exclude each other", hint="pass only one of them")
-    query = CallQuery(run_id, path, search, failed, start, end, before, after, limit)
+    query = CallQuery(run_id, path, search, failed, start, end, before, after, limit, step)
     return await _coalesce(call, lambda: reader.inspect(query))
 
 

@@ -19,7 +19,7 @@ from attrs import define
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Scope, Step
-from graft.plan.calls import Call
+from graft.plan.calls import EVENTS, Call
 from graft.service.queries.inspection.items import count_items
 from graft.service.queries.inspection.states import Pacer, RunState
 from graft.statuses import BAD, FINAL
@@ -64,6 +64,13 @@ class CallIndex:
         self.finished = Counter[str]()
         # The number of failed steps that each finished call is or contains, by ordinal, unless that is 0.
         self.failures: dict[int, int] = {}
+        # The ordinals of the calls in `failures` that did not succeed.
+        self._unsuccessful: set[int] = set()
+        # The number of events that were read, and the number at which each call finished, by ordinal.
+        self._events = 0
+        self._finished_at: dict[int, int] = {}
+        # The number of the latest event after which the flow made a call without handling an exception.
+        self._continued_at = 0
         self.entries_read = 0
         self._last_positions: dict[Site, int] = {}
 
@@ -71,6 +78,12 @@ class CallIndex:
         """Add the next entry of the journal."""
         entry = journal.entries[self.entries_read]
         self.entries_read += 1
+        if entry.kind in EVENTS:
+            self._events += 1
+        if entry.kind == "finish":
+            self._finished_at[entry.ordinal] = self._events
+        if entry.kind == "call" and (made := journal.calls[entry.ordinal].call).unwinds == 0:
+            self._continued_at = max(self._continued_at, made.cause)
         if entry.kind == "call" and entry.ordinal not in self.ranks:
             self.ranks[entry.ordinal] = self.entries_read
             self.unfinished[entry.ordinal] = None
@@ -105,6 +118,20 @@ class CallIndex:
             self.finished[step.status] += 1
         if failures:
             self.failures[step.ordinal] = failures
+            if step.status != "succeeded":
+                self._unsuccessful.add(step.ordinal)
+
+    def open_failures(self, function_status: str) -> set[int]:
+        """Return the ordinals of the finished calls whose failures the flow is not known to have continued after.
+
+        A call in `except` or `finally` proves nothing, since the exception may still propagate. If the function has
+        failed, any failure may be among its causes, because a task can hold an exception until it is awaited.
+        """
+        if function_status == "succeeded":
+            return set()
+        if function_status in BAD:
+            return set(self._unsuccessful)
+        return {i for i in self._unsuccessful if not 0 < self._finished_at.get(i, 0) <= self._continued_at}
 
     def stretch_at(self, position: int) -> Stretch:
         return self.stretches[bisect_right(self.stretches, position, key=lambda stretch: stretch.start) - 1]

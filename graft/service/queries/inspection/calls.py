@@ -9,9 +9,11 @@ from typing import Final
 
 from graft.api.inspection import MAX_PAGE, CallEntry, CallLoop, CallQuery, CallRow, CallSlice
 from graft.api.runs import work_ms
+from graft.engine.driver.state.interaction import stored_reply, stored_request
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.errors import UsageError, unknown_step
+from graft.plan.calls import REQUEST_PREFIX
 from graft.service.queries.inspection.call_index import CallIndex, CallIndexes, Stretch
 from graft.service.queries.inspection.states import Pacer, RunState
 from graft.service.queries.run_views import TreeBuilder
@@ -40,6 +42,7 @@ class CallLister:
         index, journal = await self._indexes.read(self._state, scope, self._pacer)
         unfinished = self._unfinished(scope, index, journal)
         failures = await self._failures(scope, index, unfinished)
+        open_failures = await self._open_failures(scope)
         counts = index.finished + Counter(step.status for step in unfinished if step.ordinal in index.positions)
         total = len(index.ordinals)
         page, earlier, later = await self._select(query, index, journal, failures)
@@ -47,9 +50,11 @@ class CallLister:
         entries = []
         for item in page:
             if isinstance(item, Stretch):
-                entries.append(CallEntry(loop=self._loop(scope, journal, index, item, unfinished, failures)))
+                entries.append(
+                    CallEntry(loop=self._loop(scope, journal, index, item, unfinished, failures, open_failures))
+                )
             elif step := self._state.step(scope.run, scope.no, index.ordinals[item]):
-                entries.append(CallEntry(call=self._row(scope, journal, step, failures.get(item, 0))))
+                entries.append(CallEntry(call=self._row(scope, journal, step, failures.get(item, 0), open_failures)))
         return CallSlice(
             entries=tuple(entries),
             earlier=earlier,
@@ -59,6 +64,7 @@ class CallLister:
             failures=sum(failures.values()),
             restarts=scope.history.restarts,
             current=tuple(await self._current(scope, MAX_CURRENT)),
+            has_continued=bool(failures) and not open_failures,
         )
 
     def _find_scope(self, path: str) -> Scope | None:
@@ -88,16 +94,39 @@ class CallLister:
         counts = Counter(index.failures)
         for step in unfinished:
             counts[step.ordinal] = await self._indexes.count_failures(self._state, step, self._pacer)
-        undoing = self._state.step(scope.run, scope.no, UNDO)
-        if undoing is not None and undoing.child != NONE:
-            statuses = self._state.statuses(self._state.scope(scope.run, undoing.child))
-            counts.update(ordinal for ordinal, status in statuses if status in BAD)
+        counts.update(self._failed_undos(scope))
         return {index.positions[i]: count for i, count in counts.items() if count and i in index.positions}
+
+    def _failed_undos(self, scope: Scope) -> list[int]:
+        """Return the ordinals of the calls whose undo has failed."""
+        undoing = self._state.step(scope.run, scope.no, UNDO)
+        if undoing is None or undoing.child == NONE:
+            return []
+        statuses = self._state.statuses(self._state.scope(scope.run, undoing.child))
+        return [ordinal for ordinal, status in statuses if status in BAD]
+
+    async def _open_failures(self, scope: Scope) -> set[int]:
+        """Return the ordinals of the calls with a failure that the flow is not known to have continued after."""
+        index, journal = await self._indexes.read(self._state, scope, self._pacer)
+        function = self._state.step(scope.run, scope.no, self._state.graph(scope).body[-1])
+        ordinals = index.open_failures("" if function is None else function.status)
+        ordinals.update(self._failed_undos(scope))
+        for step in self._unfinished(scope, index, journal):
+            if (child := self._async_child(step)) is not None:
+                is_open = bool(await self._open_failures(child))
+            else:
+                is_open = bool(await self._indexes.count_failures(self._state, step, self._pacer))
+            if is_open:
+                ordinals.add(step.ordinal)
+        return ordinals
 
     async def _select(
         self, query: CallQuery, index: CallIndex, journal: Journal, failures: dict[int, int]
     ) -> tuple[list[int | Stretch], int | None, int | None]:
         """Return the positions and the loops of a page, and its `CallSlice.earlier` and `CallSlice.later`."""
+        if query.step:
+            position = index.positions.get(journal.ordinals.get(query.step, NONE))
+            return [] if position is None else [position], None, None
         end = len(index.ordinals) if query.end is None else min(query.end, len(index.ordinals))
         is_forward = query.after is not None
         if query.after is not None:
@@ -158,6 +187,7 @@ class CallLister:
         stretch: Stretch,
         unfinished: Iterable[Step],
         failures: dict[int, int],
+        open_failures: set[int],
     ) -> CallLoop:
         positions = range(stretch.start, stretch.end)
         inside = [step for step in unfinished if index.positions.get(step.ordinal, -1) in positions]
@@ -165,18 +195,20 @@ class CallLister:
         for (name, _), count in stretch.sites.items():
             names[name] += count
         rows = (
-            self._row(scope, journal, step, failures.get(index.positions[step.ordinal], 0))
+            self._row(scope, journal, step, failures.get(index.positions[step.ordinal], 0), open_failures)
             for step in inside[:MAX_UNFINISHED_IN_LOOP]
         )
+        failed = {index.ordinals[position]: count for position, count in failures.items() if position in positions}
         return CallLoop(
             start=stretch.start,
             end=stretch.end,
             names=tuple(islice(names, MAX_LOOP_NAMES)),
             other_names=max(0, len(names) - MAX_LOOP_NAMES),
             line=stretch.sites.most_common(1)[0][0][1],
-            failures=sum(count for position, count in failures.items() if position in positions),
+            failures=sum(failed.values()),
             unfinished=len(inside),
             current=tuple(rows),
+            has_continued=bool(failed) and open_failures.isdisjoint(failed),
         )
 
     async def _current(self, scope: Scope, limit: int) -> list[CallRow]:
@@ -189,14 +221,22 @@ class CallLister:
             if step.status not in FINAL:
                 child = self._async_child(step)
                 inner = [] if child is None else await self._current(child, limit - len(rows))
-                rows += inner or [self._row(scope, journal, step, 0)]
+                rows += inner or [self._row(scope, journal, step, 0, set())]
         return rows
 
     def _async_child(self, step: Step) -> Scope | None:
         child = None if step.child == NONE else self._state.scope(step.run, step.child)
         return child if child is not None and child.history is not None else None
 
-    def _row(self, scope: Scope, journal: Journal, step: Step, failures: int) -> CallRow:
+    def _request(self, step: Step) -> tuple[str, str]:
+        """Return `CallRow.request_id` and `CallRow.request_status`."""
+        request = stored_request(self._state.view, step.run, step.answer) if step.answer else None
+        if request is None:
+            return "", ""
+        reply = stored_reply(self._state.view, step.run, step.answer)
+        return request[1].removeprefix(REQUEST_PREFIX), "" if reply is None else reply[0]
+
+    def _row(self, scope: Scope, journal: Journal, step: Step, failures: int, open_failures: set[int]) -> CallRow:
         call = journal.calls[step.ordinal].call
         view = self._tree.step_view(scope, journal.template(step.ordinal).blocks[0].nodes[0], step)
         took_ms = None
@@ -206,6 +246,7 @@ class CallLister:
         undo = None
         if undoing is not None and undoing.child != NONE:
             undo = self._state.step(scope.run, undoing.child, step.ordinal)
+        request_id, request_status = self._request(step)
         return CallRow(
             path=view.path,
             kind=view.kind,
@@ -222,6 +263,10 @@ class CallLister:
             is_deadline=call.is_timeout,
             failures=failures,
             undo_status="" if undo is None or undo.reason == NOTHING_TO_UNDO else undo.status,
+            parks_run=view.parks_run,
+            has_continued=failures > 0 and step.ordinal not in open_failures,
+            request_id=request_id,
+            request_status=request_status,
         )
 
 

@@ -1,4 +1,5 @@
 import { Copy } from "lucide-react";
+import { Linked } from "../lib/links";
 import { Button } from "./Button";
 import { toast } from "./Toasts";
 
@@ -27,7 +28,10 @@ export function Json({ value }: { value: unknown }) {
   return <Code>{JSON.stringify(value ?? null, null, 2)}</Code>;
 }
 
-/** A message from the engine, in which backticks mark code. */
-export function Message({ text }: { text: string }) {
-  return text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
+/** A message from the engine, in which backticks mark code. With `hasLinks`, its URLs are links. */
+export function Message({ text, hasLinks = false }: { text: string; hasLinks?: boolean }) {
+  return text.split(/`([^`\n]+)`/).map((part, index) => {
+    if (index % 2) return <code key={index}>{part}</code>;
+    return hasLinks ? <Linked key={index} text={part} /> : part;
+  });
 }

@@ -38,6 +38,8 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
   backing_off: ["warning", RotateCw],
   uncertain: ["warning", CircleHelp],
   interrupted: ["warning", TriangleAlert],
+  request_rejected: ["warning", Ban],
+  request_invalid: ["warning", Ban],
   late: ["warning", AlarmClock],
   scheduled: ["neutral", CalendarClock],
   cancelled: ["neutral", Ban],
@@ -61,22 +63,28 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: R
   );
 }
 
-export function StatusIcon({ status }: { status: string }) {
+interface StatusProps {
+  status: string;
+  /** True for a status that needs no attention, whatever its usual tone. */
+  isMuted?: boolean;
+}
+
+export function StatusIcon({ status, isMuted = false }: StatusProps) {
   const [tone, Icon] = lookOf(status);
   return (
     <Icon
       role="img"
       aria-label={humanize(status)}
-      data-tone={tone}
+      data-tone={isMuted ? "neutral" : tone}
       className={Icon === LoaderCircle ? "toned spin" : "toned"}
     />
   );
 }
 
-export function StatusBadge({ status }: { status: string }) {
+export function StatusBadge({ status, isMuted = false }: StatusProps) {
   const [tone, Icon] = lookOf(status);
   return (
-    <Badge tone={tone}>
+    <Badge tone={isMuted ? "neutral" : tone}>
       <Icon className={Icon === LoaderCircle ? "spin" : undefined} />
       {humanize(status)}
     </Badge>

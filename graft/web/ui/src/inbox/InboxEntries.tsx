@@ -1,7 +1,7 @@
 import { CircleHelp, type LucideIcon, OctagonAlert, Pause, Radio, UserCheck } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Time, type Tone } from "../components";
+import { Message, Time, type Tone } from "../components";
 import { Linked } from "../lib/links";
 import { runUrl } from "../lib/urls";
 import "./inbox.css";
@@ -34,9 +34,9 @@ function Entry({ item }: { item: Item }) {
   return (
     <li className="inbox-entry" data-row data-tone={tone}>
       <Icon />
-      <div>
+      <div className={item.parks_run ? "inbox-unclamped" : undefined}>
         <strong className="inbox-ask">
-          <Linked text={ask || item.path} />
+          {item.kind === "approval" ? <Linked text={ask || item.path} /> : <Message hasLinks text={ask || item.path} />}
         </strong>
         <div className="inbox-meta row wrap muted small">
           <span className="toned">{label}</span>

@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Badge, Card, shownStatus, StatusIcon, Time } from "../components";
+import { Badge, Card, Message, shownStatus, StatusIcon, Time } from "../components";
 import { formatCount, formatDuration } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
@@ -37,7 +37,7 @@ export function EntryRow({ entry, action }: { entry: Entry; action?: ReactNode }
             {entry.badge}
           </div>
           <div className="muted small truncate" title={entry.detail}>
-            {entry.detail}
+            <Message text={entry.detail} />
           </div>
         </div>
         <span className="muted small numeric">{entry.aside}</span>

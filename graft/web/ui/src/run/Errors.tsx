@@ -1,6 +1,6 @@
 import { CircleX } from "lucide-react";
 import type { Schemas } from "../api/client";
-import { Code } from "../components";
+import { Code, type Tone } from "../components";
 import { plural } from "../lib/format";
 import { StepLink } from "./parts";
 
@@ -28,10 +28,10 @@ export function ErrorSummary({ error, line }: { error: StepError; line: string }
 }
 
 /** An error with its causes. Errors of steps other than `path` link to their step. */
-export function ErrorTree({ error, path = "" }: { error: StepError; path?: string }) {
+export function ErrorTree({ error, path = "", tone = "danger" }: { error: StepError; path?: string; tone?: Tone }) {
   const causes = error.cause ?? [];
   return (
-    <div className="run-error notice" data-tone="danger">
+    <div className="run-error notice" data-tone={tone}>
       <div className="row wrap">
         {error.node && error.node !== path && <StepLink path={error.node} />}
         <code>{error.type}</code>
@@ -39,7 +39,7 @@ export function ErrorTree({ error, path = "" }: { error: StepError; path?: strin
       <strong>{error.title}</strong>
       {error.detail && <pre>{error.detail}</pre>}
       {causes.slice(0, MAX_CAUSES).map((cause, index) => (
-        <ErrorTree key={index} error={cause} path={error.node} />
+        <ErrorTree key={index} error={cause} path={error.node} tone={tone} />
       ))}
       {causes.length > MAX_CAUSES && <p>and {plural(causes.length - MAX_CAUSES, "other error")}</p>}
     </div>

@@ -6,6 +6,7 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { Async, Badge, Button, Empty, Table, toneOf } from "../components";
 import { useDebounced } from "../lib/search";
 import { humanize } from "../lib/format";
+import { describeReason } from "../lib/waits";
 import { useRunLocation } from "./location";
 import { Pager, SearchInput, usePaging } from "./paging";
 import { ClockTime, StepLink } from "./parts";
@@ -46,7 +47,11 @@ function EventTable({ events }: { events: readonly Schemas["EventView"][] }) {
           cell: ({ what }) => <Badge tone={toneOf(what)}>{humanize(what)}</Badge>,
         },
         { title: "Attempt", className: "narrow", cell: (event) => event.attempt || "" },
-        { title: "Reason", className: "run-reason", cell: (event) => event.reason },
+        {
+          title: "Reason",
+          className: "run-reason",
+          cell: ({ what, reason }) => (what === "waiting" ? describeReason(reason) : reason),
+        },
         {
           title: "History",
           className: "end",

@@ -8,6 +8,7 @@ import { Async, Badge, Button, Card, Empty, Notice, shownStatus, StatusBadge, Ta
 import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
 import { useDebounced } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
+import { describeWaiting } from "../lib/waits";
 import { BulkActions } from "./BulkActions";
 import { Filters } from "./Filters";
 import { type RunFilter, statusFilter, useRuns } from "./queries";
@@ -16,7 +17,7 @@ import "./runs.css";
 type Run = Schemas["ListedRun"];
 
 export const runDetails = (run: Schemas["RunRow"]) =>
-  run.waiting ||
+  describeWaiting(run.waiting ?? "") ||
   run.paused ||
   (run.awaited_run && `run: ${run.awaited_run}`) ||
   run.reason.replace(/^a step failed: /, "");

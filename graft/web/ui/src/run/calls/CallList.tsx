@@ -5,10 +5,11 @@ import { useState } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
 import { Async, Badge, Button, StatusIcon, Time, toneOf } from "../../components";
-import { formatCount, formatDuration, plural } from "../../lib/format";
+import { formatCount, formatDuration, humanize, plural } from "../../lib/format";
+import { describeReason } from "../../lib/waits";
 import { useRunLocation } from "../location";
 import type { Run } from "../resources";
-import { type Call, type Position, type Selection, statusOf, useCalls } from "./queries";
+import { type Call, isRefused, type Position, type Selection, statusOf, useCalls } from "./queries";
 
 const NESTED_PAGE_SIZE = 15;
 /** A list of failures opens its sub-flows if it has no more rows than this, since each takes a request. */
@@ -39,7 +40,7 @@ function CallItem({ run, selection, call, opens = false }: Context & { call: Cal
   const isOpen = call.is_async_flow && (choice ?? (opens || call.took_ms === null));
   const name = call.path.slice(call.path.lastIndexOf("/") + 1);
   const isFailed = toneOf(status) === "danger";
-  const detail = status === "succeeded" ? call.arguments : call.reason || call.arguments;
+  const detail = call.status === "succeeded" ? call.arguments : describeReason(call.reason) || call.arguments;
   return (
     <li>
       <div className="call-row" data-row aria-current={call.path === step || undefined}>
@@ -49,20 +50,24 @@ function CallItem({ run, selection, call, opens = false }: Context & { call: Cal
           <span />
         )}
         <Link className="call-cells" to={href({ step: call.path })}>
-          <StatusIcon status={status} />
+          <StatusIcon status={status} isMuted={isFailed && call.has_continued} />
           <span className="call-name">
             <strong>{name}</strong>
             {call.attempt > 1 && <Badge>Attempt {call.attempt}</Badge>}
+            {isRefused(call) && <Badge tone={toneOf(status)}>{humanize(status)}</Badge>}
+            {isFailed && call.has_continued && <Badge>Flow continued</Badge>}
             {call.undo_status && (
               <Badge tone={toneOf(call.undo_status)}>
                 {call.undo_status === "succeeded" ? "Undone" : `Undo ${call.undo_status.replace("_", " ")}`}
               </Badge>
             )}
             {call.failures > Number(isFailed) && (
-              <span className="run-failed-items">{formatCount(call.failures)} failed</span>
+              <span className="run-failed-items" data-continued={call.has_continued}>
+                {formatCount(call.failures)} failed
+              </span>
             )}
           </span>
-          <span className={isFailed ? "call-detail failed" : "call-detail"} title={detail}>
+          <span className={isFailed && !call.has_continued ? "call-detail failed" : "call-detail"} title={detail}>
             {detail}
           </span>
           <span className="call-line" title={call.line}>
@@ -100,6 +105,7 @@ function LoopItem({ run, selection, loop }: Context & { loop: Schemas["CallLoop"
               <button
                 type="button"
                 className="run-failed-link"
+                data-continued={loop.has_continued}
                 aria-pressed={shown === "failed"}
                 onClick={() => setShown(shown === "failed" ? "all" : "failed")}
               >
@@ -192,11 +198,12 @@ function NestedList({ run, selection }: Context) {
       <Async query={query}>
         {(page) => (
           <>
+            {/* The list opens at its latest page, so the pager comes first to show that there are earlier ones. */}
+            <CallPager page={page} onChange={setPosition} />
             <CallList run={run} selection={selection} page={page} />
             {!page.entries?.length && (
               <p className="call-note muted small">{selection.failed ? "None of its steps failed." : "No steps"}</p>
             )}
-            <CallPager page={page} onChange={setPosition} />
           </>
         )}
       </Async>

@@ -3,6 +3,7 @@
 import { Link } from "react-router";
 import { StatusIcon, Time } from "../../components";
 import { formatCount, humanize } from "../../lib/format";
+import { WAITS } from "../../lib/waits";
 import { useRunLocation } from "../location";
 import { describeCounts, StepLink } from "../parts";
 import type { Run } from "../resources";
@@ -10,13 +11,6 @@ import "./calls.css";
 import { type Call, statusOf, useCalls } from "./queries";
 
 const MAX_LINES = 3;
-
-/** The prefixes of a waiting step's reason, each with the words that replace it. */
-const WAITS = [
-  ["signal: request:", "Waiting for the request "],
-  ["signal: ", "Waiting for the signal "],
-  ["approval: ", "Waiting for approval: "],
-] as const;
 
 function Activity({ call, status }: { call: Call; status: string }) {
   const wait = status === "waiting" && WAITS.find(([prefix]) => call.reason.startsWith(prefix));
@@ -89,9 +83,16 @@ export function CallCounts({ run }: { run: Run }) {
     <>
       <span className="wide-only">{describeCounts({ ...data.counts, failed: 0, timed_out: 0 })}</span>
       {!!data.failures && (
-        <Link className="run-failed-link" to={href({ view: "steps", step: "", failed: true })}>
-          {formatCount(data.failures)} failed
-        </Link>
+        <span>
+          <Link
+            className="run-failed-link"
+            data-continued={data.has_continued}
+            to={href({ view: "steps", step: "", failed: true })}
+          >
+            {formatCount(data.failures)} failed
+          </Link>
+          {data.has_continued && ", and the flow continued"}
+        </span>
       )}
     </>
   );

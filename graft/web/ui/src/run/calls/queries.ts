@@ -1,6 +1,7 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../../api/client";
-import { forRun, liveKey, type Run } from "../resources";
+import { shownStatus } from "../../components";
+import { forRun, liveKey, type Run, type Step } from "../resources";
 
 export type Call = Schemas["CallRow"];
 
@@ -30,6 +31,24 @@ export function useCalls(run: Run, request: Selection & Position = {}) {
   });
 }
 
+/** Load the row of a step that an async flow has called, for the outcomes that only the row has. */
+export function useCallOf(run: Run, step: Step | undefined): Call | undefined {
+  const parts = step?.path.split("/") ?? [];
+  const request = { step: parts.at(-1), path: parts.slice(0, -1).join("/") };
+  const query = useQuery({
+    queryKey: liveKey(run.run_id, "calls", request),
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/calls", forRun(run.run_id, request))),
+    enabled: !!step?.line,
+  });
+  return query.data?.entries?.[0]?.call ?? undefined;
+}
+
+/** Return whether a call has received a request that was rejected or invalid. Its step has succeeded all the same. */
+export const isRefused = (call: Call) => call.request_status === "rejected" || call.request_status === "invalid";
+
 /** Return the display status of a call. In an interrupted run, no step is running. */
-export const statusOf = (run: Run, { status }: Call) =>
-  run.status === "interrupted" && (status === "running" || status === "cancelling") ? "interrupted" : status;
+export function statusOf(run: Run, call: Call) {
+  if (isRefused(call)) return `request_${call.request_status}`;
+  const isActive = call.status === "running" || call.status === "cancelling";
+  return run.status === "interrupted" && isActive ? "interrupted" : shownStatus(call);
+}

@@ -16,8 +16,8 @@ interface RequestProps {
   request: Schemas["RequestView"];
 }
 
-function Reply({ runId, request }: RequestProps) {
-  const { data, error } = useReply(runId, request.id);
+export function Reply({ runId, id }: { runId: string; id: string }) {
+  const { data, error } = useReply(runId, id);
   if (data) return <Payload value={data.value} />;
   return <span className="muted">{error?.message ?? "Loading…"}</span>;
 }
@@ -60,7 +60,7 @@ function Request({ runId, request }: RequestProps) {
         items={{
           Data: request.is_omitted ? <LargeData runId={runId} request={request} /> : <Payload value={request.data} />,
           [request.status === "replied" ? "Reply" : "Reason"]: hasReply && (
-            <Reply key={request.status} runId={runId} request={request} />
+            <Reply key={request.status} runId={runId} id={request.id} />
           ),
         }}
       />

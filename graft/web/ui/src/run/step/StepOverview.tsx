@@ -1,11 +1,15 @@
 import { Download } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../../api/client";
+import { useCanWrite } from "../../api/session";
 import { Facts, Message, Time } from "../../components";
 import { formatCost, formatTime } from "../../lib/format";
 import { runUrl } from "../../lib/urls";
+import { describeReason } from "../../lib/waits";
 import { Artifacts } from "../Artifacts";
+import { type Call, isRefused } from "../calls/queries";
 import { ErrorTree, Traceback } from "../Errors";
+import { Reply } from "../exchanges/RequestsView";
 import { useRunLocation } from "../location";
 import { Causes, describeCounts, Section, Values } from "../parts";
 import { Result } from "../previews/Result";
@@ -37,7 +41,21 @@ function Output({ detail: { step, has_output, output, output_note } }: Props) {
   );
 }
 
-export function StepOverview({ detail }: Props) {
+function Rejection({ call }: { call: Call }) {
+  const { runId } = useRunLocation();
+  const canRead = useCanWrite();
+  return (
+    <Section title="Rejection">
+      {canRead ? (
+        <Reply runId={runId} id={call.request_id} />
+      ) : (
+        <p className="muted">Only users who can send requests can read the reason.</p>
+      )}
+    </Section>
+  );
+}
+
+export function StepOverview({ detail, call }: Props & { call?: Call }) {
   const { step, error, traceback, inputs, unknown_inputs, attempts, artifacts } = detail;
   const causes = causesOfStatus(detail);
   const hasInputs = Object.keys(inputs).length > 0;
@@ -45,10 +63,12 @@ export function StepOverview({ detail }: Props) {
   return (
     <div className="run-content stack scroll" tabIndex={0}>
       {detail.doc && <p>{detail.doc}</p>}
+      {call && isRefused(call) && <Rejection call={call} />}
       {error && (
         <ErrorTree
           error={traceback && error.type.startsWith("python.") ? { ...error, detail: "" } : error}
           path={step.path}
+          tone={call?.has_continued ? "neutral" : "danger"}
         />
       )}
       {traceback && (
@@ -72,7 +92,7 @@ export function StepOverview({ detail }: Props) {
           ),
           Item: step.label,
           Items: describeCounts(step.counts),
-          Reason: !causes.length && !error && step.reason,
+          Reason: !causes.length && !error && describeReason(step.reason),
           Progress: detail.progress,
           Started: step.started_at && formatTime(step.started_at),
           Due: step.due_at && <Time at={step.due_at} />,

@@ -4,9 +4,10 @@ import { useEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
 import { LIVE } from "../../api/queries";
-import { Async, Badge, Button, shownStatus, StatusBadge, Tabs } from "../../components";
+import { Async, Badge, Button, shownStatus, StatusBadge, Tabs, toneOf } from "../../components";
 import { useKeys } from "../../lib/keyboard";
 import { StepActions } from "../actions/StepActions";
+import { type Call, isRefused, statusOf, useCallOf } from "../calls/queries";
 import { lineage, useRunLocation } from "../location";
 import { LogsView } from "../logs/LogsView";
 import { Ancestors, StepDuration } from "../parts";
@@ -14,11 +15,14 @@ import { forRun, hasItems, keyAt, type Run, type Step } from "../resources";
 import { Items } from "./Items";
 import { StepOverview } from "./StepOverview";
 
-function StatusRow({ run, step }: { run: Run; step: Step }) {
+function StatusRow({ run, step, call }: { run: Run; step: Step; call?: Call }) {
   const { at, scope, href } = useRunLocation();
+  const status = call && isRefused(call) ? statusOf(run, call) : shownStatus(step);
+  const hasContinued = !!call?.has_continued && toneOf(status) === "danger";
   return (
     <div className="step-status row wrap">
-      <StatusBadge status={shownStatus(step)} />
+      <StatusBadge status={status} isMuted={hasContinued} />
+      {hasContinued && <Badge>Flow continued</Badge>}
       {step.is_undone && <Badge>Undone</Badge>}
       <span className="grow muted">
         <StepDuration step={step} />
@@ -43,6 +47,7 @@ function StepTabs({ run, preferred, onChange }: { run: Run; preferred: string; o
     // Heartbeats and queue positions change without an event.
     ...(at === undefined && !run.ended_at && LIVE),
   });
+  const call = useCallOf(run, at === undefined ? query.data?.step : undefined);
   return (
     <Async query={query}>
       {(detail) => {
@@ -57,11 +62,11 @@ function StepTabs({ run, preferred, onChange }: { run: Run; preferred: string; o
         const tab = tabs.find(({ id }) => id === preferred) ?? tabs[0]!;
         return (
           <>
-            <StatusRow run={run} step={step} />
+            <StatusRow run={run} step={step} call={call} />
             <Tabs label="Views of the step" tabs={tabs} value={tab.id} onChange={onChange} />
             <div className="run-pane" role="tabpanel" aria-label={tab.label}>
               {tab.id === "items" && <Items step={step} />}
-              {tab.id === "overview" && <StepOverview detail={detail} />}
+              {tab.id === "overview" && <StepOverview detail={detail} call={call} />}
               {tab.id === "log" && <LogsView run={run} path={path} />}
             </div>
           </>
