@@ -3,10 +3,15 @@
 import secrets
 
 import pytest
+import trio
 
 import graft
 from graft import signal, task
+from graft.api.inspection import CallQuery
+from graft.app.shared_reads import SharedReads
 from graft.cli import main
+from graft.plan.apps import REPLAY
+from graft.worker.failures import StepFailure
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -114,3 +119,28 @@ def test_a_run_that_cannot_be_replayed_is_cancelled_without_its_cleanup(new_rele
     assert "retry" not in str(caught.value)
     assert "own cleanup did not run" in shown
     assert calls == ["screen", "hold", "undone"]
+
+
+@task
+def refuse():
+    """Fail like a task that the worker's release cannot start."""
+    raise StepFailure(REPLAY, "this release cannot start it")
+
+
+def test_the_call_that_parks_a_run_is_marked_in_its_list(new_release, shared_data, capsys):
+    app = new_release()
+
+    @app.flow
+    async def order():
+        await hold()
+        await refuse()
+
+    async def list_calls():
+        async with SharedReads(str(shared_data)).open() as reader:
+            return await reader.inspect(CallQuery(run.id))
+
+    with app:
+        run = graft.start(order)
+        until_sync(lambda: run.id in output_of(capsys, "inbox", "--data", shared_data))
+        rows = [(entry.call.status, entry.call.parks_run) for entry in trio.run(list_calls).entries]
+    assert rows == [("succeeded", False), ("waiting", True)]
