@@ -13,7 +13,13 @@ import { useFlow } from "./queries";
 type Run = Schemas["RunDuration"];
 
 const LIMITS = [30, 60, 100];
-const LEGEND = ["succeeded", "failed", "running", "waiting", "skipped or cancelled"];
+const LEGEND = {
+  succeeded: "Succeeded",
+  failed: "Failed or parked",
+  running: "Running",
+  waiting: "Waiting",
+  skipped: "Skipped or cancelled",
+};
 const MOVES: Record<string, [number, number]> = {
   ArrowUp: [-1, 0],
   ArrowDown: [1, 0],
@@ -151,10 +157,10 @@ export function Grid({ name }: { name: string }) {
   });
   const actions = (
     <>
-      {LEGEND.map((status) => (
+      {Object.entries(LEGEND).map(([status, label]) => (
         <span key={status} className="legend row muted small wide-only">
           <span className="dot" data-tone={toneOf(status)} />
-          {humanize(status)}
+          {label}
         </span>
       ))}
       <span className="legend row muted small wide-only">
