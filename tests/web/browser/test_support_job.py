@@ -65,7 +65,8 @@ def test_from_an_order_number_to_a_finished_run(browser, page, tmp_path):
         expect(listed_requests(page)).to_have_text([re.compile("Answered.*12 Mill Road.*TR-77")])
         check_accessibility(page)
 
-        ui.open(page, "/run/checkout-a?at=1")
+        ui.open(page, "/run/checkout-a/step/charge?at=1")
+        expect(region(page, "Step charge")).to_contain_text("no such step at this event")
         expect(region(page, "Published state")).to_contain_text("Latest, not at this event")
 
 

@@ -1,10 +1,11 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { Workflow, X } from "lucide-react";
+import { History, Workflow, X } from "lucide-react";
 import { useEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
+import { hasStatus } from "../../api/errors";
 import { LIVE } from "../../api/queries";
-import { Async, Badge, Button, shownStatus, StatusBadge, Tabs, toneOf } from "../../components";
+import { Async, Badge, Button, Empty, shownStatus, StatusBadge, Tabs, toneOf } from "../../components";
 import { useKeys } from "../../lib/keyboard";
 import { StepActions } from "../actions/StepActions";
 import { type Call, isRefused, statusOf, useCallOf } from "../calls/queries";
@@ -48,6 +49,9 @@ function StepTabs({ run, preferred, onChange }: { run: Run; preferred: string; o
     ...(at === undefined && !run.ended_at && LIVE),
   });
   const call = useCallOf(run, at === undefined ? query.data?.step : undefined);
+  // An async run gains its steps as it makes its calls.
+  if (at !== undefined && hasStatus(query.error, 404))
+    return <Empty icon={History} title="The run had no such step at this event" />;
   return (
     <Async query={query}>
       {(detail) => {
