@@ -78,6 +78,14 @@ ARGUMENTS = {
     "backfill_schedule": {"body": {"start": "2024-01-01", "end": "2024-01-02"}},
     "cancel_run": {"run_id": LIVE},
     "cancel_runs": {"body": {"run_ids": ["done"]}},
+    "check_run_upgrade": {"run_id": "asked"},
+    "choose_keys": {"body": {"keys": "old"}},
+    "choose_keys_of_runs": {"body": {"run_ids": ["done"], "keys": "old"}},
+    "dismiss_run": {"run_id": FAILED},
+    "dismiss_runs": {"body": {"run_ids": ["failed"]}},
+    "get_reply": {"run_id": "asked", "id": "first"},
+    "list_calls": {"run_id": "asked"},
+    "upgrade_run": {"run_id": "upgraded", "body": {"version": 2}},
     "deliver_webhook": {"idempotency_key": "delivery-1"},
     "download_table": {"run_id": "frames", "path": "table"},
     "get_approval_form": {"run_id": LIVE, "path": "ask"},
@@ -98,8 +106,8 @@ ARGUMENTS = {
     "signal_run": {"run_id": LIVE, "body": {"name": "go"}},
     "unpause_run": {"run_id": "paused"},
 }
-# These need `graft ui` or an identity provider, so a member responds with a problem.
-UNAVAILABLE = {"sign_in_owner", "start_oidc_login", "finish_oidc_login"}
+# These need `graft ui`, an identity provider or a restored cluster, so this member responds with a problem.
+UNAVAILABLE = {"choose_keys", "sign_in_owner", "start_oidc_login", "finish_oidc_login"}
 
 
 class FirstEvent(httpx.HTTPTransport):
@@ -182,6 +190,10 @@ def test_a_generated_client_calls_every_route(member, http, tmp_path, monkeypatc
     for run_id in ("paused", "resumable"):
         start(http, "waiting", "waiting", run_id)
     http.post("/api/v1/runs/resumable/pause").raise_for_status()
+    request = {"name": "echo", "data": "hi", "id": "first", "start": {"flow": "talk"}}
+    for run_id in ("asked", "upgraded"):
+        http.post(f"/api/v1/runs/{run_id}/request", json=request).raise_for_status()
+    deploy(tmp_path / "flows/talk.py", "--server", member.servers)  # its directory has changed
 
     order = ["get", "post", "put", "delete"]
     operations = [entry for methods in document["paths"].values() for entry in methods.items()]
