@@ -188,6 +188,7 @@ async def test_state_requests_and_streams(harness):
     with pytest.raises(RunConflict, match="has no request"):
         await service.reply("r", "c")
     async with harness.reader() as reader:
+        assert (await reader.reply("r", "a")).result() == 0
         state, page = await reader.published("r", 1, 30), await reader.stream_page("r", 0, 30)
     assert (state.fields, state.version, state.is_finished) == ({"said": {"$graft:typed": None}}, 2, True)
     assert ([item.data for item in page.items], page.is_last) == ([0, {"$graft:typed": None}], True)
