@@ -68,6 +68,9 @@ def _mutate_protobuf(data: bytes, rng: Random) -> bytes:
 
 def _set_field(message: Any, rng: Random) -> None:
     """Mutate one field, favouring those already set because most request fields are mutually exclusive."""
+    if not message.DESCRIPTOR.fields:
+        message.SetInParent()
+        return
     set_fields = [field for field, _ in message.ListFields()]
     field = rng.choice(set_fields if set_fields and rng.random() < 0.5 else message.DESCRIPTOR.fields)
     current = getattr(message, field.name)

@@ -13,7 +13,16 @@ import pytest
 
 from graft.engine import invariants
 from graft.errors import UsageError
-from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, INVARIANT_KINDS, KEY, MEASURES, RUN_FAULTS, TASK_FAULTS
+from graft.plan.sim_settings import (
+    FAULT_CLASSES,
+    FAULTS,
+    INVARIANT_KINDS,
+    KEY,
+    MEASURES,
+    RUN_FAULTS,
+    TARGETED_FAULTS,
+    TASK_FAULTS,
+)
 from graft.sim.flow.faults import DURATIONS, STEP_FAULTS
 from graft.sim.flow.invariants import RULES
 from graft.sim.flow.scenarios import draw_trial
@@ -199,7 +208,7 @@ def _levels() -> dict[str, int]:
 
 
 def test_fault_and_invariant_tables_are_consistent() -> None:
-    assert set(DURATIONS) | STEP_FAULTS | {"no_answer", *TASK_FAULTS, *RUN_FAULTS} == set(FAULTS)
+    assert set(DURATIONS) | STEP_FAULTS | {"no_answer", *TASK_FAULTS, *RUN_FAULTS, *TARGETED_FAULTS} == set(FAULTS)
     assert sorted(name for names in FAULT_CLASSES.values() for name in names) == sorted(FAULTS)
     assert not set(RULES) & set(INVARIANT_KINDS)
     assert {measure.steps for measure in MEASURES.values()} == {1, 2}

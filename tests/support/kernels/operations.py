@@ -28,8 +28,10 @@ HARMLESS = signal.SIGWINCH
 
 
 def system_call(*arguments):
-    if LIBC.syscall(*(ctypes.c_long(word) if isinstance(word, int) else word for word in arguments)) < 0:
+    result = LIBC.syscall(*(ctypes.c_long(word) if isinstance(word, int) else word for word in arguments))
+    if result < 0:
         raise OSError(ctypes.get_errno(), "")
+    return result
 
 
 def connect(address, family=socket.AF_INET):
@@ -130,7 +132,7 @@ ESCAPES = {
     "kill": lambda: os.kill(BYSTANDER, HARMLESS),
     "killpg": lambda: os.killpg(BYSTANDER, HARMLESS),
     "tgkill": lambda: system_call({"x86_64": 234, "aarch64": 131}[os.uname().machine], BYSTANDER, BYSTANDER, HARMLESS),
-    "pidfd": lambda: signal.pidfd_send_signal(os.pidfd_open(BYSTANDER), HARMLESS),
+    "pidfd": lambda: system_call(424, system_call(434, BYSTANDER, 0), HARMLESS, 0, 0),  # conda's Python has no wrapper
 }
 # A kernel or its settings may refuse these anyway, or they need a supervisor.
 OTHER_ESCAPES = {
