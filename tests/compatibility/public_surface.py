@@ -27,6 +27,7 @@ name = "surface"
 params.code = { type = "int", default = 0 }
 nodes.items = { for_each = [1, 2], run = "echo hello" }
 nodes.last = { needs = ["items"], run = 'exit "$CODE"', env = { CODE = "${ params.code }" } }
+nodes.unreached = { when = "params.code < 0", run = "true" }  # a coverage gap
 outputs.result = "${ items.out }"
 sim.mock.items.fails = { "exit.1" = 0.9 }
 """

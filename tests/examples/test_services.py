@@ -136,7 +136,8 @@ def test_events_are_batched_by_key(tmp_path, monkeypatch):
     shutil.copy(EXAMPLES / "batching/batching.py", tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLES.parent))
     python(tmp_path, "-c", BATCHES)
-    assert sorted((tmp_path / "digests.txt").read_text().splitlines()) == ["ada a b", "ada c d", "bob e"]
+    digests = [line.partition(" (")[0] for line in (tmp_path / "digests.txt").read_text().splitlines()]
+    assert sorted(digests) == ["ada a b", "ada c d", "bob e"]
 
 
 def test_a_cart_lives_as_one_run(tmp_path):

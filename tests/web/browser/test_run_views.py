@@ -43,6 +43,7 @@ def test_the_graph_of_an_async_flow_has_nurseries_and_source_lines(project, ui, 
     shutil.copy(Path(__file__).parents[2] / "async_flows" / "shown_flows.py", project / "shop.py")
     run_flow(project, "shop.py:order", "--id", "pen", "--card", "bad", code=1)
     ui.open(page, "/run/pen")
+    page.get_by_role("tab", name="Graph").click()
     nursery = page.locator(".graph-box.open").filter(has_text="nursery")
     expect(nursery).to_contain_text("shop.py:")
     expect(nursery.get_by_role("link")).to_have_count(0)
