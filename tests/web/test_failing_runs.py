@@ -1,5 +1,7 @@
 """The rule for failing runs, their dismissal, and the other problems that the overview lists."""
 
+from unittest.mock import patch
+
 import pytest
 
 import graft
@@ -153,8 +155,9 @@ async def test_a_failure_that_its_starter_handled_is_not_failing(local, is_caugh
     assert [run.run_id async for run in LocalService(local.runs).find(RunQuery(where=FAILING))] == expected
 
 
-async def test_a_member_without_the_field_gives_an_estimate(api, monkeypatch):
+async def test_a_member_without_the_field_gives_an_estimate(api):
     await bill(api, 1, "r", fails=True)
-    monkeypatch.delitem(FIELDS, "failing")
-    overview = await api.read("/overview")
+    with patch.dict(FIELDS):  # Unlike `monkeypatch`, this restores the order of the fields.
+        del FIELDS["failing"]
+        overview = await api.read("/overview")
     assert (overview["failing"][0]["run"]["run_id"], overview["is_failing_estimated"]) == ("r", True)
