@@ -153,3 +153,11 @@ def test_a_task_of_a_python_flow_is_real_in_every_seed():
     outputs = []
     simulate("real_order.py", seeds=4, members=1, faults=["crash"]).play(lambda run: outputs.append(run.outputs))
     assert outputs == [{"cents": 4900}] * 4
+
+
+@pytest.mark.parametrize("later", ["02", "03"], ids=["constant", "real clock"])
+def test_a_timestamp_that_varies_only_by_the_second_is_no_finding(monkeypatch, later):
+    monkeypatch.setenv("SECOND", "02")
+    monkeypatch.setattr("graft.sim.full.idempotency.sleep", lambda _: monkeypatch.setenv("SECOND", later))
+    body = "Path('due').write_text('2040-01-01 00:00:' + ('01' if os.path.exists('due') else os.environ['SECOND']))"
+    assert bool(findings(real_flow(body))) == (later == "02")

@@ -14,6 +14,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path, PurePath
+from time import sleep
 from typing import Final
 
 from attrs import evolve
@@ -37,7 +38,7 @@ from graft.sim.flow.world import FlowTrial
 from graft.sim.full.calls import TaskCall
 from graft.sim.full.comparison import Comparison, Difference, compare, excerpt
 from graft.sim.full.environment import FinishedRun, RunEnvironment, Script
-from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, snapshot_file, snapshot_value
+from graft.sim.full.snapshots import DELETED_FILES, NEW_FILES, Snapshot, has_timestamp, snapshot_file, snapshot_value
 
 SAMPLES: Final = 3
 SAMPLE_SEED: Final = 12  # its multiples are seeds that make no step slow
@@ -108,6 +109,9 @@ class RecoveryCheck:
         comparison = self._compare(samples)
         if comparison.differences and (more := self._own_references()):
             comparison = self._compare([*samples, *more])
+            if any(not entry.growth and has_timestamp(entry.extra) for entry in comparison.differences):
+                sleep(1)  # Databases read the real clock, and the references so far may all have read the same second.
+                comparison = self._compare([*samples, *more, *self._own_references()])
         self._note_gaps(comparison)
         for difference in comparison.differences[:1]:
             yield self._finding(difference)

@@ -57,6 +57,10 @@ Snapshot = dict[str, Contents]
 """The parts of the state, by names such as `out.csv`, `shop.db:sales` and `world.mail.sent`."""
 
 
+def has_timestamp(text: str) -> bool:
+    return _TIMESTAMP.search(text) is not None
+
+
 def _mask_if_current(match: re.Match[str]) -> str:
     now = datetime.now(UTC)
     if match[2]:
