@@ -193,6 +193,7 @@ def cluster(tmp_path, sh):
 
 
 @pytest.mark.release
+@pytest.mark.release
 def test_a_run_on_three_members_keeps_its_code_until_it_is_repaired(sh, cluster):
     assert sh("run", sh.flow("order"), "--id", "r", "--no-wait").code == 3
     for module in sh.project.iterdir():
@@ -243,7 +244,7 @@ def test_other_flows_call_an_async_one(sh):
     assert sh("run", sh.flow("dag")).value == [2, True]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_local_schedule_and_a_local_deployment_keep_their_code(sh):
     assert sh("schedule", "add", sh.flow("quick")).code == 0
     assert sh("deploy", sh.flow("follower")).code == 0
@@ -331,7 +332,7 @@ def test_the_library_returns_exactly_what_the_function_returns(flows):
         assert (repr(result[1, 2]), type(result["opaque"])) == ("Decimal('1.10')", flows.Opaque)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_program_runs_two_versions_and_upgrades_by_a_retry(sh, flows, capfd):
     old = graft.start(flows.order)
     sh.edit("way_tasks.py", "x / 0", "x / 2")
@@ -421,7 +422,7 @@ async def parent(): return await load(), await child()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_notebook_fixes_a_failed_sub_flow(cell, tmp_path):
     assert cell(NOTEBOOK) == ""
     assert "TypeError" in cell("graft.run(parent, id='r')")
@@ -459,6 +460,7 @@ async def main(key: Annotated[str, Param(secret=True)], leak: bool = False):
 """
 
 
+@pytest.mark.release
 @pytest.mark.release
 def test_secrets_and_files_replay_under_another_hash_seed(sh, monkeypatch):
     (sh.home / "secretive.py").write_text(SECRETIVE)
@@ -517,6 +519,7 @@ def check():
 """
 
 
+@pytest.mark.release
 @pytest.mark.release
 def test_params_defaults_and_the_context_of_an_import_are_as_in_plain_python(sh):
     (sh.home / "exact.py").write_text(EXACT)

@@ -191,6 +191,7 @@ def test_checkout_releases_an_unpaid_item(project):
     assert project.requests() == ["reserve kettle", "release kettle"]
 
 
+@pytest.mark.release
 def test_agent_reports_a_rejected_refund(project):
     project.server.released.set()
     project.graft(*project.run_arguments("support"), code=3)

@@ -115,6 +115,7 @@ def test_orphan_of_a_removed_run_is_stopped(project):
     assert (engine_jobs(project), project.job_files()) == ([], [])
 
 
+@pytest.mark.release
 def test_timeout_keeps_running_during_a_handover(project):
     project.configure(type="crashing")
     (project.root / "crash-after").touch()
@@ -133,6 +134,7 @@ def test_timeout_keeps_running_during_a_handover(project):
     "outage",
     ["outage", *(pytest.param(name, marks=pytest.mark.release) for name in ("outage-connect", "outage-store"))],
 )
+@pytest.mark.release
 def test_unreachable_executor_is_reported_once_and_ctrl_c_cancels(project, outage):
     project.configure(store=None)
     (project.root / outage).touch()

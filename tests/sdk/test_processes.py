@@ -108,6 +108,7 @@ def test_a_run_outlives_the_host_that_owns_the_directory(host, flows, ending):
     assert ("resumed" in [event.what for event in run.events()]) == (ending == "kill")
 
 
+@pytest.mark.release
 def test_a_fork_gets_its_own_engine(host):
     code = "first = surroundings()\nif os.fork():\n os.wait(); print(surroundings() == first)\nelse: print(inverse(2))"
     assert host(code).communicate() == ("{'result': 0.5}\nTrue\n", "")
@@ -143,6 +144,7 @@ def test_the_engine_fails_halfway_through_the_deletion_of_its_directory(host, fl
     assert graft.run(flows.inverse, {"number": 2}, id="deleted", data=data) == {"result": 0.5}
 
 
+@pytest.mark.release
 def test_a_task_that_kills_the_engine(host, flows):
     with pytest.raises(GraftError, match="exited 3 times"):
         flows.crash()
@@ -150,6 +152,7 @@ def test_a_task_that_kills_the_engine(host, flows):
         flows.crash_once()
 
 
+@pytest.mark.release
 def test_an_unguarded_call(host):
     source = "import graft\n@graft.task\ndef one(): return 1\n@graft.flow\ndef main(): return one()\nprint(main())\n"
     Path("unguarded.py").write_text(source)

@@ -54,7 +54,7 @@ def mapped(text):
     ],
     ids=range(14),
 )
-@pytest.mark.slow
+@pytest.mark.release
 def test_only_steps_that_ignore_an_expired_approval_are_reported(advise, text, steps):
     assert [advice.step for advice in advise(text) if advice.is_warning] == steps
 
@@ -78,6 +78,7 @@ def test_warning_has_a_line_replays_and_fails_only_strict(graft, tmp_path):
     assert graft(*command, "--strict").code == 1
 
 
+@pytest.mark.release
 def test_suggested_guard_works_for_a_name_with_a_dash(advise):
     flow = (DECLINED + PUBLISH).replace("review", "sign-off")
     guard = advise(flow)[0].fix.removeprefix("add ").partition(";")[0]
@@ -89,6 +90,7 @@ def test_strict_test_fails_on_a_warning(advise):
         advise(DECLINED + PUBLISH, strict=True)
 
 
+@pytest.mark.release
 def test_retry_advice_is_ranked_by_failures(advise):
     text = "[nodes.a]\nrun = 'a'\n[nodes.b]\nfor_each = 'range(5)'\nrun = 'b'\n[nodes.c]\nrun = 'c'\nretry = {}"
     assert not advise(text, "step_error", 25)  # an invented error is no evidence
@@ -97,6 +99,7 @@ def test_retry_advice_is_ranked_by_failures(advise):
     assert first.runs > second.runs
 
 
+@pytest.mark.release
 def test_advice_points_into_sub_flows(advise, tmp_path):
     (tmp_path / "child.toml").write_text("\n\n[nodes.a]\nrun = 'a'")
     (advice,) = advise("[nodes.sub]\nflow = 'child.toml'" + FLAKY.format("'sub/a'"), "step_error", 15)
@@ -131,7 +134,7 @@ def test_advice_points_into_python_flows(tmp_path):
     ],
     ids=["pool", "rate", "group", "step"],
 )
-@pytest.mark.slow
+@pytest.mark.release
 def test_missed_deadline_names_its_cause(advise, text, hint):
     with pytest.raises(AssertionError, match=hint):
         advise(text, ())

@@ -117,6 +117,7 @@ PROBES = """
 """
 
 
+@pytest.mark.release
 def test_links_and_every_kind_of_probe_count(graft, write, tmp_path_factory):
     write("probes.py", PROBES)
     write_flow("probes", names := set(re.findall(r"def (\w+)", PROBES)))
@@ -178,6 +179,7 @@ def test_commits_in_a_write_ahead_log_count(graft, live_database):
     assert "it ran because `live db` changed since" in graft("explain", "last", "plain").out
 
 
+@pytest.mark.release
 def test_a_query_that_a_commit_overtook_is_not_cached(graft, live_database):
     write_flow("queries", ["overtaken"])
     assert run(graft, "flow.toml")[0] == {"overtaken": 1}
@@ -193,7 +195,7 @@ PARTITIONS = """
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_directory_that_a_library_reads_natively_counts(graft, write):
     import pandas
 
@@ -206,6 +208,7 @@ def test_a_directory_that_a_library_reads_natively_counts(graft, write):
         assert run(graft, "flow.toml") == ({"total": total, "export": None}, hits)
 
 
+@pytest.mark.release
 def test_a_miss_is_explained_by_a_file_that_the_new_result_does_not_use(graft, write):
     write(
         "rates.py", "import functools, pathlib\n@functools.cache\ndef load(): return pathlib.Path('rate').read_text()"
@@ -305,6 +308,7 @@ def test_a_task_that_updates_a_file_it_read_is_not_cached(graft, write):
     assert "not cached: count changed while the step ran" in graft("logs", "last").out
 
 
+@pytest.mark.release
 def test_modules_from_import_hooks_and_computed_names_count(graft, write, monkeypatch, tmp_path_factory):
     source = tmp_path_factory.mktemp("editable") / "rates.py"
 
@@ -359,7 +363,7 @@ NESTED_PATHS = """
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_paths_in_models_and_frames_count(graft, write):
     write("nested_paths.py", NESTED_PATHS)
     for text in ("old", "newer"):
@@ -502,6 +506,7 @@ SPAWNERS = """
         *(pytest.param(name, marks=pytest.mark.release) for name in ("forkserver", "initializer", "parallel")),
     ],
 )
+@pytest.mark.release
 def test_files_count_in_new_interpreters(graft, write, name):
     write("spawners.py", SPAWNERS)
     write_flow("spawners", [name])
@@ -532,7 +537,7 @@ assert inspect.isbuiltin(os.stat)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_observation_starts_with_the_first_flow_that_caches_a_function(graft, write, monkeypatch, tmp_path_factory):
     package = tmp_path_factory.mktemp("editable")
     (package / "shared_settings.py").write_text("import pathlib\nVALUE = pathlib.Path('setting').read_text()")
@@ -596,6 +601,7 @@ def test_an_upgrade_warns_about_the_files_that_a_cached_function_used(graft, wri
     assert "rate, which load reads, has changed" in graft("upgrade", "old", "--to", "flow.toml").err
 
 
+@pytest.mark.release
 def test_a_module_that_has_not_run_does_not_cause_a_reload(graft, write):
     steps = """
         import contextlib, itertools
@@ -628,6 +634,7 @@ def test_a_partial_run_on_a_server_checks_the_files_that_a_cached_function_used(
             assert f"{file}, which load reads, changed after run" in graft(*command, "--from", "report").err
 
 
+@pytest.mark.release
 def test_a_pattern_that_ends_in_a_literal_name_counts(graft, write):
     """Python 3.13 tests that name with an `os.lstat` that it has bound on import."""
     write("days.py", "from pathlib import Path\ndef complete(): return len(list(Path('days').glob('*/_SUCCESS')))")

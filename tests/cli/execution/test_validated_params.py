@@ -107,6 +107,7 @@ def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, d
     assert ids() == ids()[:1] * 2
 
 
+@pytest.mark.release
 def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating_steps(graft, define, monkeypatch):
     define(LOAD)
     with monkeypatch.context() as patch:
@@ -118,6 +119,7 @@ def test_a_run_from_before_validators_is_repeated_and_upgraded_without_repeating
     assert len(ids()) == 2
 
 
+@pytest.mark.release
 def test_invalid_params_are_refused_before_the_run_unless_it_exists(graft, define):
     define(LOAD)
     result = graft("run", "batches.py", "--batch", '{"region": "EUROPE"}', "--id", "a")
@@ -173,6 +175,7 @@ def purge(options: Options):
     assert (result.code, "unknown field `dryrun`; did you mean `dry_run`?" in result.err) == (2, True)
 
 
+@pytest.mark.release
 def test_pydantic_field_types_and_yaml_text_in_models(graft, define, write):
     define("""
 class Release(BaseModel):
@@ -257,6 +260,7 @@ def main(order: Order):
     }
 
 
+@pytest.mark.release
 def test_a_malformed_decimal_or_uuid_is_refused_before_the_run(graft, define):
     define("""
 @dataclass
@@ -319,7 +323,7 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
     assert compile_flow("load.toml").plan == plan
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
     monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
@@ -330,6 +334,7 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
     assert (outputs(result)["flow"], "upgrade the cluster" in result.err) == ("EU", True)
 
 
+@pytest.mark.release
 def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
     monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
@@ -340,6 +345,7 @@ def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, m
     assert (preview.out, "upgrade the cluster" in preview.err) == ("load is unchanged at version 1\n", True)
 
 
+@pytest.mark.release
 def test_a_mocked_run_sees_the_validated_param_and_only_the_declared_steps(graft, define):
     from graft.testing import plan_text, play
 

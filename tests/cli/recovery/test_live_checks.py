@@ -114,6 +114,7 @@ def test_all_runs_are_upgraded_except_those_that_are_refused(graft):
     assert outcomes() == ["unchanged", "refused", "unchanged"]
 
 
+@pytest.mark.release
 def test_all_runs_of_a_deployed_flow_are_upgraded_on_a_server(graft, write, tmp_path):
     flow = "graft = 1\nname = 'gate'\nnodes.hold.wait = 'approval'\nnodes.done = {{ needs = ['hold'], value = {} }}\n"
     flow += "outputs.done = '${{done.out}}'\n"
@@ -146,6 +147,7 @@ def test_contradictory_options_of_an_upgrade_are_refused(graft, arguments, messa
     assert message in result.err
 
 
+@pytest.mark.release
 def test_runs_that_a_library_upgrade_breaks_are_found_before_and_after_they_park(graft, write, monkeypatch, downtime):
     library = ModuleType("slugs")
     library.slug = str.lower

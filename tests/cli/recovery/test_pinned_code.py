@@ -83,6 +83,7 @@ def test_a_backup_has_the_code(graft, release, tmp_path):
     assert finish(graft) == "v1"
 
 
+@pytest.mark.release
 def test_the_code_is_removed_with_its_last_run(graft, release, tmp_path, monkeypatch, downtime):
     monkeypatch.setattr(uploads, "PIN_SECONDS", -1.0)
     release("return 'v1'")
@@ -110,6 +111,7 @@ OPTIONAL = "try: return load('billing.admin').VERSION\n    except ModuleNotFound
 
 
 @pytest.mark.parametrize(("edit", "expected"), [("edited", "absent"), ("", 2)])
+@pytest.mark.release
 def test_an_added_module_is_hidden_if_it_belongs_to_a_later_version(graft, release, edit, expected):
     release(OPTIONAL, billing_in_INIT="")
     start(graft)
@@ -117,6 +119,7 @@ def test_an_added_module_is_hidden_if_it_belongs_to_a_later_version(graft, relea
     assert finish(graft) == expected
 
 
+@pytest.mark.release
 def test_a_module_that_could_not_be_pinned_causes_a_warning(graft, release):
     body = "return load('loose.models').VERSION  # "
     release(body, loose_in_models="VERSION = 1")
@@ -126,6 +129,7 @@ def test_a_module_that_could_not_be_pinned_causes_a_warning(graft, release):
     assert "loose/models.py is not pinned" in graft("logs", "r").out
 
 
+@pytest.mark.release
 def test_a_flow_in_an_installed_package_causes_a_warning(graft, release, write):
     release("pass")
     assert "pinned" not in start(graft).err.replace("pinned_shop", "")
@@ -155,6 +159,7 @@ async def _twelve():
     return 12
 
 
+@pytest.mark.release
 def test_code_that_exceeds_a_bundle_is_stored_next_to_the_flow(graft, release, monkeypatch):
     monkeypatch.setattr("graft.api.bundles.MAX_BYTES", 10)
     release("return 'v1'")

@@ -65,6 +65,7 @@ class TestWithOtherFeatures(WithProject):
         assert [line["attempt"] for line in lines if line["text"] == "try"] == [1, 2]
         assert jobs(tmp_path) == []
 
+    @pytest.mark.release
     def test_a_job_costs_its_own_running_time(self, project, tmp_path):
         project.configure(hourly_cost=3600)
         started_at = time.monotonic()
@@ -90,6 +91,7 @@ class TestWithOtherFeatures(WithProject):
         project.graft("retry", "r")
         assert project.calls() == ["book", "pay", "undo", "book", "pay"]
 
+    @pytest.mark.release
     def test_a_job_that_finished_while_graft_was_down_survives_other_runs(self, project, tmp_path):
         with project.running(HELD):
             (job,) = jobs(tmp_path)
@@ -108,6 +110,7 @@ class TestWithOtherFeatures(WithProject):
         assert not any(map(is_alive, project.calls()))
         assert jobs(tmp_path) == []
 
+    @pytest.mark.release
     def test_an_upgrade_stops_only_the_changed_job(self, project):
         changed = '[nodes.changed]\nexecutor = "remote"\nrun = "{}"'
         with project.running(HELD + changed.format("echo $$ >> @HERE/calls; @HOLD")) as run:

@@ -226,6 +226,7 @@ async def _put_back(field: Field, client: Client, tmp_path: Path) -> str:
     return reason
 
 
+@pytest.mark.release
 async def test_rolled_back_directory_is_rejected_permanently(field: Field, tmp_path: Path) -> None:
     with trio.fail_after(150):
         async with field.together("ab"), field.client("a", "b") as client:
@@ -245,6 +246,7 @@ async def test_rolled_back_directory_is_rejected_permanently(field: Field, tmp_p
                 assert {member.id for member in await client.members()} == set("abc")
 
 
+@pytest.mark.release
 async def test_graceful_stop_and_restart_update_liveness_immediately(field: Field, tmp_path: Path) -> None:
     """If a stopped member appeared live until lease expiry, a rolling restart could stop the next too early."""
     with trio.fail_after(90):
@@ -327,6 +329,7 @@ async def test_requests_during_shutdown_raise_not_ready(
     assert len(refused) == 3
 
 
+@pytest.mark.release
 async def test_peer_liveness_is_unknown_without_a_quorum(field: Field) -> None:
     with trio.fail_after(90):
         async with field.together("abc") as serving, field.client("a") as client:
@@ -347,6 +350,7 @@ async def test_peer_liveness_is_unknown_without_a_quorum(field: Field) -> None:
                 await until(lambda text=text: any(line.startswith(text) for line in field.lines))
 
 
+@pytest.mark.release
 async def test_follower_reports_peer_progress(field: Field) -> None:
     with trio.fail_after(90):
         async with field.together("abc", **{"engine.lease": "20s"}) as serving:

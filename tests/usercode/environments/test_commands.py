@@ -137,6 +137,7 @@ def test_python_flow(project):
     assert project.seen() == "11"
 
 
+@pytest.mark.release
 def test_retry_reads_a_new_header_and_the_original_env_file(project):
     project.write("late.py", "import os\nos.environ['SEEN']\ndef work(token):\n    import steps; steps.record()")
     project.write("prod.env", f"SEEN={project.variables.pop('SEEN')}\nTOKEN=very-secret-value")
@@ -184,6 +185,7 @@ def write_flows_for_a_member(project):
     project.write("unused.toml", header("tiny==3") + 'graft = 1\nnodes.a.run = "true"')
 
 
+@pytest.mark.release
 def test_member_builds_only_if_enabled(project):
     write_flows_for_a_member(project)
     with project.member("false") as server:
@@ -207,6 +209,7 @@ def test_member_builds_headers_and_locked_projects(project):
         project.graft(f"run unused.toml {server}", 1)
 
 
+@pytest.mark.release
 def test_dev_cluster_builds_without_a_setting(project):
     project.write("flow.toml", header("tiny==1") + NODES)
     with project.start("dev --members 1 --data ../dev") as process:
@@ -220,6 +223,7 @@ def test_dev_cluster_builds_without_a_setting(project):
     assert project.seen() == "111"
 
 
+@pytest.mark.release
 def test_restored_runs_with_equal_plans_keep_their_own_headers(project):
     for version in "12":
         project.write(f"v{version}.toml", header(f"tiny=={version}") + f'graft = 1\nname = "x"\nnodes.a.{COMMAND}')
