@@ -48,6 +48,7 @@ from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 
 INHERITED_KEYS: Final = ("resources", "secrets", "defaults", "include")  # of the flow, which its steps refer to
 MAX_CACHED: Final = 1024  # templates
+MISSED_SUBCLASSES: Final = "GR611"  # The compiler's other warnings would be about the stub flow and its placeholders.
 _ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
 
 Secrets = Mapping[str, Mapping[str, str]]
@@ -80,6 +81,7 @@ class AppCode(Hashable, Protocol):
 @define
 class _CacheEntry:
     template: bytes | None = None
+    warnings: tuple[str, ...] = ()
 
 
 @functools.lru_cache(maxsize=MAX_CACHED)
@@ -96,10 +98,11 @@ def template_of(
     recorder: Recorder | None = None,
     app: AppCode | None = None,
     app_name: str = "",
+    warn: Callable[[str], None] = lambda warning: None,
 ) -> bytes:
     """Return the encoded template for a step of `flow`, whose directory is `base`. Raises GraftError.
 
-    `app_name` is that of the run's app. A simulation has it without `app`.
+    `app_name` is that of the run's app. A simulation has it without `app`. `warn` gets the warnings about the step.
     """
     keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
     inherited = {key: option.value for key, option in keys.items()}
@@ -117,7 +120,11 @@ def template_of(
     if entry.template is None:
         compilation = _Compilation(spec, base, recorder, app, app_name)
         # In an empty context no flow is running, so calling a task declares a node.
-        entry.template = encode(Context().run(compilation.compile, flow, keys, secrets))
+        plan = Context().run(compilation.compile, flow, keys, secrets)
+        entry.warnings = (*_call_warnings(spec), *compilation.warnings)
+        entry.template = encode(plan)
+    for warning in entry.warnings:
+        warn(warning)
     return entry.template
 
 
@@ -131,8 +138,7 @@ def version_of(target: object) -> Hashable:
     return sent_as.get(function, target)
 
 
-@functools.lru_cache(maxsize=MAX_CACHED)
-def call_warnings(spec: StepSpec) -> Iterator[str]:
+def _call_warnings(spec: StepSpec) -> Iterator[str]:
     """Yield the warnings about a step's task and its options."""
     options = spec.options
     if isinstance(spec.target, Task):
@@ -147,6 +153,7 @@ def call_warnings(spec: StepSpec) -> Iterator[str]:
             yield f"{misuse}: {misuse.suggestion}"
 
 
+@functools.lru_cache(maxsize=MAX_CACHED)
 def concurrency_warnings(template: bytes, *, covers_calls: bool) -> tuple[str, ...]:
     """Return a warning for each flow in a template whose `concurrency` will not apply.
 
@@ -189,6 +196,7 @@ class _Compilation:
         # The targets of the tasks that the node refers to, and their undecorated functions by those targets.
         self._targets: dict[Callable[..., Any], str] = {}
         self._functions: dict[str, Callable[..., Any]] = {}
+        self.warnings: list[str] = []
 
     def compile(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Plan:
         """Return the template. `keys` has the settings that it inherits from `flow`. Raises UsageError."""
@@ -199,6 +207,11 @@ class _Compilation:
             raise UsageError(str(error), hint=error.suggestion) from None
         except InvalidFlow as error:
             raise _invalid_step(spec, error) from None
+        self.warnings = [
+            f"{warning.message}: {warning.suggestion}"
+            for warning in compiled.warnings
+            if warning.code == MISSED_SUBCLASSES
+        ]
         plan = compiled.plan
         node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
         node = evolve(node, check=self._complete(node.check, spec.trees()), undo=self._complete(node.undo, {}))

@@ -252,14 +252,14 @@ class FlowHost(Services):
 
     def template(self, spec: StepSpec) -> bytes:
         # The import is lazy, because a replay needs no compiler.
-        from graft.async_flows.templates import call_warnings, concurrency_warnings, template_of
+        from graft.async_flows.templates import concurrency_warnings, template_of
 
-        for warning in call_warnings(spec):
-            self._warn_once(warning)
         attempt = self._attempt
         app = attempt.resources.code.app_code
         secrets = self.execution.loop.secrets
-        template = template_of(self._flow, spec, secrets, attempt.assignment.base, app=app, app_name=self._app_name)
+        template = template_of(
+            self._flow, spec, secrets, attempt.assignment.base, app=app, app_name=self._app_name, warn=self._warn_once
+        )
         self._check_no_secret(template)
         if spec.is_sub_flow:
             # Patches and the keys of calls both need cluster version 13.
