@@ -71,6 +71,12 @@ async def sweep():
     await swept()
 """
 
+WAITS = """
+@app.flow
+async def shipment():
+    await graft.signal("shipped")
+"""
+
 PLAIN = """
 graft = 1
 name = "plain"
@@ -92,6 +98,21 @@ def notes(project):
 def start_order(project):
     assert project.graft("run", "order", "--id", "o", "--detach")[0] == 0
     until_sync(lambda: "started" in notes(project))
+
+
+def test_a_cancellation_without_a_worker_takes_effect_when_one_connects(project):
+    project.write("shop.py", SHOP + WAITS)
+    worker = project.worker("shop:app")
+    assert project.graft("run", "shipment", "--id", "s", "--no-wait")[0] == 3
+    worker.send(signal.SIGTERM)
+    worker.end()
+
+    code, _, err = project.graft("cancel", "s")
+    assert code == 3
+    assert "the cancellation is recorded" in err
+
+    project.worker("shop:app")
+    until_sync(lambda: "shipment cancelled" in project.graft("show", "s")[1])
 
 
 def test_graft_run_submits_to_the_workers_and_says_if_there_is_none(project):

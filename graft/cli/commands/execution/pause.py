@@ -193,6 +193,8 @@ def cancel(run: str, step_name: str | None, reason: str, as_json: bool, location
         else:
             await resume_if_interrupted(engine, submitted[0])  # let its `finally` steps run
         code = await attach_to_run(engine, submitted[0], interrupts, as_json=as_json, wait=True, flags=location.flags)
+        if code == exit_codes.WAITING:
+            note(f"the cancellation is recorded, but run {submitted[0]} has yet to finish its clean-up")
         return exit_codes.SUCCEEDED if code == exit_codes.CANCELLED else code
 
     with Interrupts() as interrupts:
