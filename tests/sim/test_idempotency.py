@@ -8,7 +8,7 @@ import pytest
 from graft.errors import UsageError
 from graft.sim.flow.sweep import FlowSweep
 from graft.testing import simulate
-from tests.sim.real_flows import findings, real_flow
+from tests.sim.real_flows import findings, real_flow, simulator_of
 
 TABLE = "create table if not exists t(id integer primary key autoincrement, k unique, v);"
 
@@ -153,6 +153,17 @@ def test_a_task_of_a_python_flow_is_real_in_every_seed():
     outputs = []
     simulate("real_order.py", seeds=4, members=1, faults=["crash"]).play(lambda run: outputs.append(run.outputs))
     assert outputs == [{"cents": 4900}] * 4
+
+
+def test_the_gap_for_a_mocked_command_of_an_async_flow_names_the_remedy():
+    Path("real_build.py").write_text(
+        "from graft import flow, shell\n"
+        "@flow(sim={'mock': {'make': {'real': True}}})\nasync def build(): await shell('true', name='make')"
+    )
+    simulator, sweep = simulator_of("real_build.py", real=False), FlowSweep()
+    sweep.add(simulator.run_seed(1, frozenset()))
+    (gap,) = (gap for gap in simulator.coverage_report(sweep).gaps if gap.kind == "real")
+    assert "`--real` runs commands" in gap.hint
 
 
 @pytest.mark.parametrize("later", ["02", "03"], ids=["constant", "real clock"])

@@ -411,7 +411,11 @@ def _real_step_gaps(scenario: Scenario, covered: FlowCoverage) -> Iterator[Gap]:
         node = planned.node if (planned := scenario.planned.get(name)) else covered.calls.get(name)
         can_repeat = node is not None and node.effect != "once" and not name.endswith("/check")
         if name not in covered.real:
-            yield Gap("real", name, f"`{name}` was mocked despite real = true", "the core tier never calls tasks")
+            is_task = node is None or node.kind == "python"
+            hint = (
+                "the core tier never calls tasks" if is_task else "it applies to Python tasks; `--real` runs commands"
+            )
+            yield Gap("real", name, f"`{name}` was mocked despite real = true", hint)
         elif can_repeat and name not in covered.retried:
             text = f"`{name}` was never repeated in a comparable run, so its idempotency is untested"
             yield Gap("real", name, text, "run more seeds, with the fault `task_crash`")
