@@ -111,7 +111,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     to standard output and everything else to standard error.
 
     Ctrl-C cancels gracefully (exit code 4), and a second Ctrl-C exits immediately (exit code 130). Use `graft resume`
-    to continue a run that was stopped or killed.
+    to continue a run whose process died, and `graft retry` for one that was cancelled.
 
     The flow of a `graft.App` is submitted to the workers of that app. If it has none, the run waits for one.
 
