@@ -93,12 +93,13 @@ def _check_missing_result(view: RunView, path: str) -> str:
 async def resolve_step(
     engine: Service, run_id: str, path: str, *, had_effect: bool, result: str | None, reason: str
 ) -> None:
+    from graft.engine.driver.state.reasons import display_reason
     from graft.engine.suspects import MAY_BE_UNDONE
 
     view = await engine.get(run_id)
     if view.paused and view.reason.endswith(MAY_BE_UNDONE):
         hint = f"run `graft unpause {run_id}` if none was undone, or else cancel it and start a new run"
-        raise RunConflict(f"run {run_id} is {view.reason}", hint=hint)
+        raise RunConflict(f"run {run_id} is {display_reason(view.reason)}", hint=hint)
     if view.paused:
         await engine.submit(Resume(run_id))
     answer = _answer(had_effect)

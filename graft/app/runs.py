@@ -214,7 +214,9 @@ def describe_resume(view: RunView) -> list[str]:
     total = len(steps) + items
     lines = [f"resume {view.run_id} ({view.name}): {done} of {total} steps have already finished"]
     if view.paused == MANUAL:
-        lines.append(f"  it was {view.reason}")
+        from graft.engine.driver.state.reasons import display_reason
+
+        lines.append(f"  it was {display_reason(view.reason)}")
     jobs = {step.path for step in steps if step.reason.startswith(JOB_PREFIX)}
     for label, is_job in (("restarts", False), ("reattaches to", True)):
         if paths := [path for path in restarted if (path in jobs) == is_job]:

@@ -104,7 +104,9 @@ def test_a_saga_waits_for_its_review(graft, back_up):
     assert "`graft cancel RUN`" in graft("runs", "--waiting", "--data", "new", *red).err
     assert "in red: 1 paused run" in graft("failover", "--resume", "--data", "new").out
     assert "still paused" in graft("approve", "r/review", "--data", "new", *red).err
-    assert graft("resume", "r", "--data", "new", *red).code == 0
+    resumed = graft("resume", "r", "--data", "new", *red)
+    assert resumed.code == 0
+    assert "it was paused by a restore or forced failover" in resumed.err
     assert (len(ledger()), records(graft, "inbox", *red)) == (1, [])
 
 
