@@ -144,8 +144,11 @@ def test_a_signal_for_a_closed_run_starts_the_next_one(addressed):
 
     with ThreadPoolExecutor(1) as pool:
         sending = pool.submit(send, 2)
-        until_sync(lambda: not is_interrupted(first))
-        first.signal("go")
+        try:
+            if is_local:
+                until_sync(lambda: not is_interrupted(first))
+        finally:  # Otherwise the pool would wait forever.
+            first.signal("go")
         second = sending.result()
     second.signal("go")
     assert (first.result(), second.result()) == ([1], [2])
