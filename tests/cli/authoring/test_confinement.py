@@ -322,7 +322,8 @@ def test_a_sweep_stops_with_its_workers(machine, number, status):
     (machine.home / "app.py").write_text(TRIVIAL)
     with machine.popen("-m", "graft", "sim", "app.py", "--real", "--seeds", "1000000", "--jobs", "2") as process:
         try:
-            until_sync(lambda: len(list(machine.temporary.glob("*/refusals-*"))) == 3)  # both workers are at work
+            # Two processes have such a file before the sweep, so four mean that both workers are at work.
+            until_sync(lambda: len(list(machine.temporary.glob("*/refusals-*"))) >= 4)
             process.send_signal(number)
             output, errors = process.communicate()
         finally:

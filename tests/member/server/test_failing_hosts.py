@@ -53,8 +53,8 @@ async def crash_twice(directory: str) -> None:
 def hog(directory: str) -> None:
     while not os.path.exists(f"{directory}/computing"):
         time.sleep(0.01)
-    os.environ["IS_HELD"] = "1"
     hold_the_gil(directory)
+    pathlib.Path(directory, "released").touch()
 
 @graft.flow(hosts="HOSTS")
 async def order(directory: str, fault: str = "") -> str:
@@ -73,7 +73,7 @@ async def order(directory: str, fault: str = "") -> str:
         hogging = asyncio.ensure_future(hog(directory))
         await nothing()
         pathlib.Path(directory, "computing").touch()
-        while "IS_HELD" not in os.environ:
+        while not os.path.exists(f"{directory}/released"):
             pass
         await hogging
     return fault or await pay(directory)
@@ -164,7 +164,7 @@ async def test_a_flow_that_holds_the_gil_parks_and_no_task_is_harmed(shop, hosts
 
 
 @pytest.mark.release
-async def test_a_flow_is_not_blamed_for_a_task_that_holds_the_gil(shop, lock, monkeypatch):
+async def test_a_flow_is_not_blamed_for_a_task_that_holds_the_gil(shop, lock, monkeypatch, caplog):
     monkeypatch.setattr(pool, "REPORT_SECONDS", 0.6)
     find_frozen = FlowTable.find_frozen
     checks = []
@@ -179,7 +179,7 @@ async def test_a_flow_is_not_blamed_for_a_task_that_holds_the_gil(shop, lock, mo
     monkeypatch.setenv(YIELD_VARIABLE, "3600")
     shop.compile("private")
     await shop.start("r", "hog")
-    await until(lambda: len(checks) > 20)
+    await until(lambda: len(checks) > 20 and "has been unresponsive" in caplog.text)
     assert "its worker host has been unresponsive for" in (await shop.client.progress("r"))[0].text
     lock.close()
     assert await shop.result("r") == "hog"
