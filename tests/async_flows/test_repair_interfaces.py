@@ -140,6 +140,7 @@ async def test_one_command_unpauses_the_reviewed_runs_and_no_others(tmp_path, ca
         await api.post_ok("/runs/held/unpause")
         await api.post_ok("/runs/held/pause")
         await api.post_ok("/runs/refunded/cancel")
+        capsys.readouterr()
         for expected in ("unpaused a\nunpaused b\n", "no run is paused for review\n"):
             assert (await unpause_reviewed(client, "", ""), capsys.readouterr().err) == (0, expected)
         assert [run.run_id for run in await client.live() if run.paused] == ["held"]

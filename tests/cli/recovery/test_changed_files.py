@@ -47,7 +47,8 @@ def test_results_are_not_reused_after_file_change(graft, write, edit, node, file
 
 def test_files_written_by_run_do_not_count_as_changed(graft, write):
     write("v.txt", "1")
-    write("flow.toml", flow("run = 'sleep 0.02; uniq v.txt copy'", "run = 'echo 2 >> copy'"))
+    # The pauses keep the writes clear of the steps' edges, where the clocks of the engine and of files can disagree.
+    write("flow.toml", flow("run = 'sleep 0.02; uniq v.txt copy'", "run = 'echo 2 >> copy; sleep 0.02'"))
     assert [graft("run", "flow.toml", *args).code for args in ([], ["--from", "b"], ["--from", "b"])] == [0, 0, 0]
 
 
