@@ -1,7 +1,5 @@
 """The background jobs. With Celery, this would be tasks.py, celery.py and the schedule of Celery Beat."""
 
-from smtplib import SMTPException
-
 from django.core.mail import send_mail
 from django.utils import timezone
 
@@ -14,7 +12,7 @@ from .models import Issue, Subscriber
 app = graft.django.App("newsletter")
 
 TIPS_DELAY = "3d"
-MAIL_RETRY = Retry(5, initial="1s", on=[SMTPException, OSError])
+MAIL_RETRY = Retry(5, initial="1s")
 
 
 # A run's id comes from its row, so starting it again does nothing.
