@@ -22,13 +22,13 @@ from graft.plan import DeclaredPool, ErrorRecord, codec
 
 VERSION: Final = 1  # of the encoding
 
-CLUSTER_VERSION: Final = 13
+CLUSTER_VERSION: Final = 14
 """The latest cluster version that this release supports (`graft.raft.membership.versions`)."""
 
 OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 """The cluster version that introduced each outcome. Older releases treat it as a failure."""
 
-RULES: Final = 10
+RULES: Final = 11
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
 2: The time between generations counts as a pause.
@@ -58,10 +58,12 @@ A run records a warning if several of its flows wait for the same signal at once
 The answers of `graft.patched` are recorded. A run counts the changes to the outcomes of its requests.
 A call from an async flow acquires the concurrency key of the flow that it calls. A retry reopens a call only if its
 keys are free. Flows can share pools.
+11 and later: Each rule is a constant named `*_RULES`, which is documented in the module that applies it.
 """
 
 FAIR_RULES: Final = 3
-_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: RULES}  # by cluster version
+_RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: RULES}
+"""The rules that each cluster version introduced."""
 
 
 def rules_for(version: int) -> int:
