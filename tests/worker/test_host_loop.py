@@ -79,7 +79,7 @@ class Bench:
             ProgramCache(),
             1000,
         )
-        self.member.sendall(wire.start_frame(ordinal, 1, (), assignment, NEVER))
+        self.member.sendall(wire.frame(wire.make_start(ordinal, 1, (), assignment, NEVER)))
 
     def send_lease(self) -> None:
         self.member.sendall(wire.frame(wire.Lease(self.now + LEASE_SECONDS)))

@@ -83,7 +83,7 @@ def read_outcome(outcome, a):
 @given(st.dictionaries(TEXTS, VALUES, max_size=4), st.binary(max_size=12).filter(lambda value: b"\0" not in value))
 def test_attempt_round_trip(values: dict[str, Any], base: bytes) -> None:
     sent = assignment(values.__getitem__, base=Path(os.fsdecode(base)))
-    message = read(wire.start_frame(9, 5, tuple(values), sent, 12.5), wire.FROM_MEMBER)
+    message = read(wire.frame(wire.make_start(9, 5, tuple(values), sent, 12.5)), wire.FROM_MEMBER)
     assert (message.number, message.node_id, message.deadline) == (9, 5, 12.5)
     got = wire.read_start(message, sent.node, sent.programs)
     assert {name: got.lookup(name) for name in values} == values
@@ -93,7 +93,7 @@ def test_attempt_round_trip(values: dict[str, Any], base: bytes) -> None:
 @pytest.mark.parametrize("value", [2**63, 2**64, -(2**63) - 1, 2**1000, 1e308])
 def test_large_number_round_trip(value: float) -> None:
     message = read(
-        wire.start_frame(1, 1, ("a.out",), assignment({"a.out": [value]}.__getitem__), 0.0), wire.FROM_MEMBER
+        wire.frame(wire.make_start(1, 1, ("a.out",), assignment({"a.out": [value]}.__getitem__), 0.0)), wire.FROM_MEMBER
     )
     assert wire.read_start(message, Node("n", cast(Any, ())), ProgramCache()).lookup("a.out") == [value]
 
@@ -102,7 +102,7 @@ def test_absent_value_round_trip() -> None:
     def lookup(name: str) -> Any:
         raise AbsentValue("it was skipped", hint="use default()")
 
-    message = read(wire.start_frame(1, 1, ("a.out",), assignment(lookup), 0.0), wire.FROM_MEMBER)
+    message = read(wire.frame(wire.make_start(1, 1, ("a.out",), assignment(lookup), 0.0)), wire.FROM_MEMBER)
     got = wire.read_start(message, Node("n", cast(Any, ())), ProgramCache())
     for name, text in (("a.out", "it was skipped"), ("b.out", "b.out was not sent with the step")):
         with pytest.raises(AbsentValue) as caught:

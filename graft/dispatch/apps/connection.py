@@ -60,10 +60,11 @@ class WorkerPool(Protocol):
 
 
 class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
-    """An attached worker, whose certificate expires at the Unix time `expires_at`."""
+    """An attached worker with `version` of the protocol. Its certificate expires at the Unix time `expires_at`."""
 
-    def __init__(self, pool: WorkerPool, worker: AttachedWorker, expires_at: float) -> None:
+    def __init__(self, pool: WorkerPool, worker: AttachedWorker, version: int, expires_at: float) -> None:
         super().__init__(wire.FrameReader(app_wire.FROM_WORKER, wire.FRAME_MARGIN))
+        self.version = version
         self._pool = pool
         self._host = pool.host
         self._worker = worker
@@ -100,7 +101,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         return evolve(self._worker, running=len(self.attempts), is_leaving=not self.is_available)
 
     def start(self, attempt: AppAttempt) -> None:
-        """Send an attempt. If `wire.start_frame` raises, it is not sent."""
+        """Send an attempt. If encoding it raises, it is not sent."""
         self._queue_start(attempt, deadline=0.0)
         self._used[attempt.kind] += 1
         if not is_function(attempt.assignment.node):
@@ -110,6 +111,9 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         """End the stream. The unsettled attempts are lost."""
         self.close_reason = self.close_reason or reason
         self._scope.cancel()
+
+    def _frame(self, message: wire.Message) -> bytes:
+        return app_wire.frame(message, self.version)
 
     def _queue(self, frame: bytes) -> None:
         self.outbox.put(frame)

@@ -57,7 +57,7 @@ async def attach(
         capacity=offer.max_steps,
         is_leaving=False,
     )
-    connection = WorkerConnection(workers, worker, caller.expires_at)
+    connection = WorkerConnection(workers, worker, offer.protocol, caller.expires_at)
     # The connection outlives this call, to settle its attempts.
     workers.nursery.start_soon(connection.run, _Pieces(requests))
     try:
@@ -71,11 +71,7 @@ async def attach(
 def _check_offer(offer: pb.AttachRequest, cluster_version: int) -> None:
     if cluster_version < APPS_SINCE:
         raise too_old(cluster_version, APPS_SINCE)
-    if offer.protocol != app_wire.VERSION:
-        raise UsageError(
-            f"the worker uses version {offer.protocol} of the protocol, but the member uses {app_wire.VERSION}",
-            hint="install the same release of Graft in the app and on the members",
-        )
+    app_wire.check_version(offer.protocol)
     check_app_name(offer.name)
     check_release(offer.version)
     if not 1 <= offer.max_steps <= MAX_STEPS:

@@ -2,6 +2,19 @@
 
 The frames form a byte stream in each direction, which the `Attach` RPC carries in pieces. `Start.deadline` and
 `Start.workspace` are unused. `docs/internals/apps.md` explains the design.
+
+Changing the protocol
+---------------------
+A worker offers its version, and a member serves every version up to its own. Only the member therefore has to adapt.
+The first change after a release raises `VERSION`, and adds the released version to `FIELD_COUNTS`.
+
+* A new field goes last, with a default that means the earlier behaviour. `frame` leaves it out for an older worker,
+  and the member reads the default in that worker's messages.
+* The same goes for the records inside messages, such as `Outcome` and `JournalPage`. An older worker ignores their
+  unknown fields.
+* The member sends a new message, or a new value of a `Literal`, only if `WorkerConnection.version` allows it.
+
+`tests/compatibility/test_worker_protocol.py` compares the messages with those of each released version.
 """
 
 from __future__ import annotations
@@ -14,10 +27,11 @@ import msgspec
 import trio
 from msgspec import Meta
 
+from graft.errors import GraftError, UsageError
 from graft.worker.hosts import wire
 
-VERSION: Final = 1
-"""The version of the protocol. Any change to a message, including those of `wire`, needs a new one."""
+VERSION: Final = 2
+"""The version of the protocol that a worker offers. Graft 0.4.0 has version 1."""
 
 HEARTBEAT_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 15.0  # after which either side gives up on the other
@@ -137,6 +151,47 @@ FROM_MEMBER: msgspec.msgpack.Decoder[MemberMessage] = msgspec.msgpack.Decoder(
     MemberMessage, dec_hook=lambda _, name: Path(os.fsdecode(name))
 )
 FROM_WORKER: msgspec.msgpack.Decoder[WorkerMessage] = msgspec.msgpack.Decoder(WorkerMessage)
+
+FIELD_COUNTS: Final[dict[int, dict[type[wire.Message], int]]] = {
+    1: {
+        wire.DefineNode: 2,
+        wire.ForgetNode: 1,
+        wire.Start: 32,
+        wire.Cancel: 1,
+        wire.Limit: 1,
+        wire.CacheResponse: 2,
+        Lease: 1,
+        Registered: 0,
+        HandOver: 0,
+        Claimed: 1,
+        Stored: 1,
+        FinishedRuns: 1,
+    },
+}
+"""The member's messages in each earlier version, with their number of fields. Its workers reject anything more."""
+
+
+def check_version(offered: int) -> None:
+    """Raise UsageError unless this member serves the version that a worker has offered."""
+    if offered != VERSION and offered not in FIELD_COUNTS:
+        raise UsageError(_refusal(offered, VERSION), hint="upgrade Graft on the members first, and then in the app")
+
+
+def is_from_older_member(error: GraftError) -> bool:
+    """Return whether an error is the refusal of a member that does not know this worker's version."""
+    return any(error.message == _refusal(VERSION, version) for version in FIELD_COUNTS)
+
+
+def _refusal(offered: int, served: int) -> str:
+    """Return the text by which workers recognize an older member. It is part of the protocol."""
+    return f"the worker uses version {offered} of the protocol, but the member uses {served}"
+
+
+def frame(message: wire.Message, version: int) -> bytes:
+    """Encode a member's message for a worker of `version`, without the fields that were added since."""
+    if version == VERSION:
+        return wire.frame(message)
+    return wire.truncated_frame(message, FIELD_COUNTS[version][type(message)])
 
 
 class Outbox:

@@ -174,7 +174,7 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
         self._out += frame
 
     def start(self, attempt: HostedAttempt) -> None:
-        """Queue an attempt for the next `flush`. If `wire.start_frame` raises, the attempt is not queued."""
+        """Queue an attempt for the next `flush`. If encoding it raises, the attempt is not queued."""
         start_deadline = time.monotonic() + ACCEPT_SECONDS
         self._queue_start(attempt, start_deadline)
         attempt.host = self

@@ -7,6 +7,8 @@ Attempts sent to a blocked host should run elsewhere, but never twice. `Start` t
 CLOCK_MONOTONIC, which all local processes share. A host first sends `Accepted`, then checks the clock, and starts the
 attempt only if it is on time. If the deadline passes without an `Accepted` in the socket, the member can safely
 reassign the attempt.
+
+The workers of apps share these messages, and may be older than the member. See `app_wire` before changing one.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Annotated, Any, Generic, TypeVar
 import attrs
 import msgspec
 from msgspec import Meta
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import ProgramCache
@@ -220,6 +222,11 @@ def frame(message: Message) -> bytes:
     return to_frame(_encode(message))
 
 
+def truncated_frame(message: Message, field_count: int) -> bytes:
+    """Encode a message with only its first fields. Raises the same errors as `frame`."""
+    return to_frame(_encode((message.__struct_config__.tag, *astuple(message)[:field_count])))
+
+
 class FrameReader(Generic[T]):
     """An incremental message decoder. `limit`, the maximum frame size, may be changed between calls."""
 
@@ -240,12 +247,8 @@ class FrameReader(Generic[T]):
 _COPIED_FIELDS = frozenset(Start.__struct_fields__) & frozenset(Assignment.__struct_fields__)
 
 
-def start_frame(number: int, node_id: int, names: tuple[str, ...], assignment: Assignment, deadline: float) -> bytes:
-    """Encode an attempt with the values of `names`. Encoding errors and unexpected lookup errors propagate."""
-    return frame(make_start(number, node_id, names, assignment, deadline))
-
-
 def make_start(number: int, node_id: int, names: tuple[str, ...], assignment: Assignment, deadline: float) -> Start:
+    """Describe an attempt with the values of `names`. Encoding errors and unexpected lookup errors propagate."""
     values, missing = {}, {}
     for name in names:
         try:
