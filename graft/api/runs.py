@@ -194,6 +194,7 @@ class RunSummary:
         is_parked: True if its code cannot replay or continue it. A step that is only out of retries does not park its
             run. Members before cluster version 13 do not report this.
         dismissed: If its failure was dismissed, the user and their note, as `by NAME: NOTE`.
+        has_notices: True if the inbox lists notices about it, which keep it from being pruned.
     """
 
     run_id: str
@@ -220,6 +221,7 @@ class RunSummary:
     awaited_run: str = ""
     is_parked: bool = False
     dismissed: str = ""
+    has_notices: bool = field(default=False, kw_only=True)
 
     @property
     def condition(self) -> str:
@@ -283,6 +285,7 @@ class RunView(RunSummary):
         left_out: In a brief view, the number of successful calls omitted from `steps`.
         contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
+        notices: The problems that keep it in the inbox until it is dismissed, such as a possible effect of a step.
     """
 
     params: dict[str, Any]
@@ -304,6 +307,12 @@ class RunView(RunSummary):
     left_out: int = 0
     exception: Any = None
     contested_signal: str = ""
+    notices: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The signal warning, if there is one, and the notices."""
+        return (self.signal_warning, *self.notices) if self.signal_warning else self.notices
 
     @property
     def signal_warning(self) -> str:
@@ -394,6 +403,7 @@ class InboxItem:
         parks_run: True if the code cannot continue the step, which parks its run. That holds for every `unreplayable`
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
         has_conversation: For an approval, True if the flow that asks for it has run an agent.
+        is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
     """
 
     run_id: str
@@ -410,6 +420,7 @@ class InboxItem:
     returns: str = ""
     parks_run: bool = False
     has_conversation: bool = False
+    is_notice: bool = False
 
 
 @frozen

@@ -112,7 +112,8 @@ async def _remove_unless_awaited(engine: Service, run_ids: Sequence[str], notify
 def runs_to_prune(runs: Sequence[RunSummary], finished_before: int, keep: int, flow: str | None) -> list[RunSummary]:
     """Select the runs to remove, oldest first. `runs` must be sorted newest first."""
     finished = [run for run in runs if run.status in FINAL and flow in (None, run.name)]
-    return [run for run in reversed(finished[keep:]) if run.ended_at is not None and run.ended_at <= finished_before]
+    removable = [run for run in finished[keep:] if not run.has_notices]
+    return [run for run in reversed(removable) if run.ended_at is not None and run.ended_at <= finished_before]
 
 
 def check_removable(view: RunView) -> None:

@@ -708,10 +708,10 @@ class Client:
         await self.submit(operations.ChooseKeys(run_id, keys, reason, force))
 
     async def dismiss(self, run_id: str, reason: str = "") -> None:
-        """Stop listing a failed run as failing, for all users, until a retry of it fails.
+        """Clear a run's notices from the inbox, and stop listing it as failing until a retry of it fails.
 
         Raises:
-            RunConflict: If the run has not failed.
+            RunConflict: If the run has not failed, and has no notices.
         """
         await self.submit(operations.Dismiss(run_id, reason))
 

@@ -412,13 +412,14 @@ class UnpauseRun(Command):
 
 
 class DismissRun(Command):
-    """Record that the failure of this generation of a run needs no more attention. Idempotent."""
+    """Record that a run's notices, and the failure of this generation, need no more attention. Idempotent."""
 
     tag = 105
     since_version = 13
     run: int
     generation: int
     note: str  # user and note
+    last_notice: Annotated[int, Since(14)] = 0  # the `Notice.log_index` of the latest one to dismiss
 
 
 class RetryRun(Command):

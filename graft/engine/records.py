@@ -70,6 +70,9 @@ RESULTS: Final = (b"result:", b"result;")
 UNASSESSED: Final = (b"unassessed:", b"unassessed;")
 """The range of the `keys` table that lists the finished runs awaiting their final report."""
 
+NOTICED: Final = (b"noticed:", b"noticed;")
+"""The range of the `keys` table that lists the runs with notices (`graft.engine.notices`)."""
+
 ANY_EXECUTOR: Final = "*"  # in `Member.executors`: it resolves names when a step starts
 MOCK_EXECUTOR: Final = "(mock)"  # in `Member.executors`: it simulates jobs as ordinary attempts
 MILLIONTHS: Final = 1_000_000  # the scale of `Member.hourly_cost`
@@ -259,6 +262,19 @@ class PoolDeclaration(NamedTuple):
     rate: tuple[int, int]  # `count` and `per_ms`, as in `Pool`
 
 
+class Notice(NamedTuple):
+    """A problem that keeps a run in the inbox (`graft.engine.notices`)."""
+
+    kind: str
+    text: str
+    # When it was added, in Unix ms, and by which entry.
+    since: int
+    log_index: int
+    # The step that it concerns. The ordinal NONE stands for the whole run.
+    scope: int
+    ordinal: int
+
+
 class Run(Record):
     """One execution of a plan. Invariant: `status` is final exactly when the root scope has ended."""
 
@@ -324,6 +340,7 @@ class Run(Record):
     shared_pools: tuple[PoolDeclaration, ...] = ()  # see `graft.engine.scheduler.shared_pools`
     contested_signal: str = ""  # the first signal that several of its flows have waited for at once
     dismissed: str = ""  # the user and the note, if the failure of this generation was dismissed
+    notices: tuple[Notice, ...] = ()
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -1012,6 +1029,10 @@ def attempt_marker(run: int, scope: int, ordinal: int, token: int) -> int:
 def anomaly_key(run: int, anomaly_id: int) -> bytes:
     """Return the key of a reported anomaly in `values`, and of its deduplication marker in `keys`."""
     return value_key(run, anomaly_id >> 32, anomaly_id & NONE, ANOMALY)
+
+
+def noticed_key(run: int) -> bytes:
+    return NOTICED[0] + run_key(run)
 
 
 def unassessed_key(run: int) -> bytes:

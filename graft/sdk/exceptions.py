@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from graft.errors import GraftError
@@ -66,6 +67,7 @@ def run_failure(
     cause: BaseException | None = None,
     *,
     skipped_cleanup: bool = False,
+    notices: Sequence[str] = (),
 ) -> RunFailed:
     """Return the exception for a run that finished unsuccessfully.
 
@@ -73,6 +75,7 @@ def run_failure(
         flow: The name of the run's flow.
         cause: The exception that failed the run, if it has been restored.
         skipped_cleanup: True if an async flow was cancelled without running its `except` and `finally` blocks.
+        notices: Those of the run.
     """
     errors = () if error is None else tuple(error.leaves())
     listed = [part for leaf in errors[:MAX_LISTED] for part in dict.fromkeys((leaf, next(leaf.origins())))]
@@ -84,6 +87,7 @@ def run_failure(
     if skipped_cleanup:
         message += f"; {NO_CLEANUP}"
         hint = "undos are not affected, but whatever its `except` and `finally` blocks would have done is left to you"
+    message = "\n".join((message, *notices[:MAX_LISTED]))
     cls = RunCancelled if status == "cancelled" else RunFailed
     failure = cls(message, run_id=run_id, status=status, errors=errors, hint=hint)
     if cause is not None:
@@ -97,7 +101,9 @@ def failure_of(run: RunView) -> RunFailed:
 
     is_cancelled = run.status == "cancelled"
     skipped_cleanup = is_cancelled and any(step.reason.endswith(NO_CLEANUP) for step in walk_steps(run.steps))
-    return run_failure(run.run_id, run.name, run.status, run.reason, run.error, skipped_cleanup=skipped_cleanup)
+    return run_failure(
+        run.run_id, run.name, run.status, run.reason, run.error, skipped_cleanup=skipped_cleanup, notices=run.notices
+    )
 
 
 keep_released_names(__name__)

@@ -668,8 +668,8 @@ class Session:
             if seconds is None:  # it was retried in the meantime
                 return await self.result(reply, run_id, seconds, printed, downloads, True)
             raise TimeoutError(f"run {run_id} is still {view.label} after {seconds:g} s")
-        if view.signal_warning:
-            await reply("notice", f"warning: {view.signal_warning}")
+        for warning in view.warnings:
+            await reply("notice", f"warning: {warning}")
         if view.status != "succeeded":
             return Failure(failure_of(view), view.exception, Path(view.flow_base))
         stored = view.hinted_outputs or view.outputs

@@ -82,7 +82,7 @@ class OutcomeReader(MemberObserver):
         remaining_bytes = MAX_OUTPUT_BYTES
         for run_id in run_ids:
             run = view.run_by_id(run_id)
-            if run is None or run.status != "succeeded" or run.buffered_answers or run.contested_signal:
+            if run is None or run.status != "succeeded" or run.buffered_answers or run.contested_signal or run.notices:
                 outcomes.append(RunOutcome(run_id, status="unknown" if run is None else run.status))
                 continue
             data = (view.outputs(run.no) if run.out else None) or b"null"

@@ -608,11 +608,13 @@ class Runs(RunReader):
         self._raise_if_rejected(rejection, run, took_effect=False)
 
     async def dismiss(self, run_id: str, reason: str = "", *, by: str = "") -> None:
-        """Stop listing a failed run as failing. Raises RunConflict for any other run."""
+        """Clear a run's notices, and stop listing it as failing. Raises RunConflict if there is nothing to dismiss."""
         run = self._run(run_id)
-        if run.status not in BAD:
-            raise RunConflict(f"run {run.id} has not failed: {run.status}", hint="only failed runs can be dismissed")
-        command = DismissRun(run.no, run.generation, format_attribution(by, reason), **self._host.stamp())
+        if run.status not in BAD and not run.notices:
+            hint = "only failed runs, and runs with notices in the inbox, can be dismissed"
+            raise RunConflict(f"run {run.id} has not failed: {run.status}", hint=hint)
+        last_notice = max((notice.log_index for notice in run.notices), default=0)
+        command = DismissRun(run.no, run.generation, format_attribution(by, reason), last_notice, **self._host.stamp())
         rejection = (await self._host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, took_effect=False)
 

@@ -83,6 +83,8 @@ def waiting_reasons(inbox: Iterable[InboxItem]) -> dict[str, str]:
     """Describe what each run waits for, its pause first. A summary names steps only if the whole run is blocked."""
     by_run: dict[str, list[str]] = {}
     for item in inbox:
+        if item.is_notice:
+            continue
         if not item.path:
             by_run.setdefault(item.run_id, []).insert(0, item.ask)
         elif item.run_id and item.kind != "signal":

@@ -47,6 +47,7 @@ INBOX_KINDS = {
     "quarantined": "internal error",
     "schedule": "schedule paused",
     "trigger": "trigger paused",
+    "more": "further notices",
 }
 
 COLUMNS: Final = ("REGION", "MEMBERS", "QUORUM IF LOST", "BLOBS IF LOST")

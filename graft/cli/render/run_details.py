@@ -108,7 +108,7 @@ if TYPE_CHECKING:
 RENDERED_FIELDS: Final = OMITTED | {
     *("run_id", "name", "status", "paused", "reason", "waiting", "started_at", "ended_at"),
     *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
-    *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked"),
+    *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked", "notices", "has_notices"),
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show
@@ -133,8 +133,8 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     yield [("  " + ", ".join([f"started {formatting.timestamp(view.started_at)}{by}", *extra_fields(view)]), "dim")]
     if (view.status in ("queued", "cancelled") and view.reason) or view.reason.endswith(NOT_UNDONE):
         yield [(f"  {display_reason(view.reason)}", "yellow")]
-    if view.signal_warning:
-        yield [(f"  warning: {view.signal_warning}", "yellow")]
+    for warning in view.warnings:
+        yield [(f"  warning: {warning}", "yellow")]
     for name, text in format_params(view.plan, view.params):
         yield [(f"  {name} = {text}", "dim")]
     if view.paused == MANUAL:

@@ -106,8 +106,8 @@ def print_summary(
     note(styles.paint_line(headline(view, unicode=supports_unicode(sys.stderr)), paint))
     if (view.status == "cancelled" and view.reason) or view.reason.endswith(NOT_UNDONE):
         note(paint("  " + display_reason(plain_text(view.reason)), "yellow"))
-    if view.signal_warning:
-        note(paint(f"  warning: {view.signal_warning}", "yellow"))
+    for warning in view.warnings:
+        note(paint(f"  warning: {warning}", "yellow"))
     for warning in _step_warnings(view):
         note(paint(f"  warning: {warning}", "yellow"))
     if undone := undone_steps(view.steps):

@@ -1,7 +1,8 @@
-"""Dismissal of a failed run. It lasts until the run is reopened (`graft.engine.operations.reopen`)."""
+"""Dismissal of a run's notices and of its failure. The latter lasts until the run is reopened."""
 
 from __future__ import annotations
 
+from graft.engine import notices
 from graft.engine.commands import DismissRun
 from graft.engine.state import State
 from graft.statuses import BAD
@@ -13,7 +14,9 @@ def dismiss(s: State, command: DismissRun) -> str | None:
     if run is None:
         return "it was removed in the meantime"
     s.edit(run)  # If the run was loaded for this command, the next drain evicts it again.
-    if run.generation != command.generation or run.status not in BAD:
+    if run.generation != command.generation or not (run.status in BAD or command.last_notice):
         return "it was retried in the meantime"
-    run.dismissed = run.dismissed or command.note
+    notices.dismiss(s, run, command.last_notice)
+    if run.status in BAD:
+        run.dismissed = run.dismissed or command.note
     return None

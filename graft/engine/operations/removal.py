@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from graft.engine import notices
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
 from graft.engine.effects import RunRemoved
 from graft.engine.records import ALIASED, ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
@@ -40,6 +41,7 @@ def _remove(s: State, run: Run) -> None:
     s.write("keys", key, None)
     s.write("live", run_key(run.no), REMOVED)
     aliases.release(s, run)
+    notices.dismiss(s, run, s.index)
     s.delete(run)
     s.evict_run(run.no)
     s.effects.append(RunRemoved(run.no, run.id, (run.plan, *run.previous_plans)))

@@ -106,9 +106,10 @@ class Pruner(MemberObserver):
         await self._remove(expired)
 
     async def _remove(self, expired: Sequence[RunHead]) -> None:
-        """Remove the runs, except any that were reopened, have a running hook, or are awaited by another run."""
+        """Remove the runs, except any that were reopened, have notices or a running hook, or are awaited."""
         awaited = self._host.engine.state.peer_calls
         runs = [run for head in expired if head.no not in awaited and (run := self._host.view.run(head.no)) is not None]
+        runs = [run for run in runs if not run.notices]
         numbers = set[int]()
         for batch in removal_batches(self._host.view, runs):
             numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)

@@ -58,7 +58,7 @@ from graft.service.queries.brief_events import brief_events
 from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
 from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.failures import FailureFinder
-from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, waiting_steps
+from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, run_notices, waiting_steps
 from graft.service.queries.inputs import evaluate_inputs
 from graft.service.queries.run_index import CandidatePage
 from graft.service.queries.run_views import (
@@ -302,7 +302,9 @@ class RunReader:
             if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id or item.name)
         ]
         items.sort(key=lambda item: (item.kind not in BLOCKING_KINDS, item.since))  # approvals must not crowd these out
-        return sorted(items[:limit], key=lambda item: (item.since, item.run_id, item.path))
+        # Notices have their own limit, so that they and the waiting steps cannot crowd each other out.
+        notices = islice(run_notices(self._view, self._paths, namespace), limit)
+        return sorted([*items[:limit], *notices], key=lambda item: (item.since, item.run_id, item.path))
 
     def audit_page(self, chain: str, start: int = 0) -> AuditPage:
         from graft.service.queries.audit import audit_page

@@ -16,17 +16,17 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.operations.releases import awaits_code
-from graft.engine.records import NONE, Run, Step
+from graft.engine.records import NONE, NOTICED, Run, Step
 from graft.engine.state import BLOCKED, State
 from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.formatting import counted
-from graft.namespaces import unqualified
+from graft.namespaces import belongs_to, unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, release_of, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
 from graft.plan.types import render_type
 from graft.service.queries.result_use import expected_result
-from graft.service.queries.run_views import step_reason
+from graft.service.queries.run_views import notice_path, step_reason
 from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL, UNPLACEABLE
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
@@ -64,6 +64,17 @@ def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
             yield InboxItem(
                 run.id, run.name, "", "paused", REVIEW if run.pause_note == MAY_BE_UNDONE else manual, since
             )
+
+
+def run_notices(view: StateView, paths: Paths, namespace: str | None) -> Iterator[InboxItem]:
+    """Yield the notices of a namespace's runs lazily, starting with the newest run."""
+    for _, number in view.pages("keys", *NOTICED, reverse=True):
+        run = view.run(int.from_bytes(number, "big"))
+        if run is None or not belongs_to(namespace, run.id):
+            continue
+        for notice in run.notices:
+            path = notice_path(paths, run, notice)
+            yield InboxItem(run.id, run.name, path, notice.kind, notice.text, notice.since, is_notice=True)
 
 
 def paused_firings(view: StateView) -> Iterator[InboxItem]:

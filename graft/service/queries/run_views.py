@@ -35,7 +35,7 @@ from graft.engine.journal import Journal
 from graft.engine.operations.answers import addressee
 from graft.engine.operations.releases import awaits_code
 from graft.engine.operations.rewind import ending_position, is_cleanup
-from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Run, Scope, Step
+from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Notice, Run, Scope, Step
 from graft.engine.state import State
 from graft.errors import StoreCorrupt
 from graft.ids import StepKey
@@ -183,9 +183,23 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         alias=run.alias,
         starter=run.starter,
         dismissed=run.dismissed,
+        has_notices=bool(run.notices),
         awaited_run=awaited_run,
         is_parked=is_parked,
     )
+
+
+def notice_path(paths: Paths, run: Run, notice: Notice) -> str:
+    """Return the path of the step that a notice concerns, or "" if there is none, or if its history has expired."""
+    try:
+        return paths.path(run.no, notice.scope, notice.ordinal)
+    except StoreCorrupt:
+        return ""
+
+
+def describe_notice(paths: Paths, run: Run, notice: Notice) -> str:
+    path = notice_path(paths, run, notice)
+    return f"{path}: {notice.text}" if path else notice.text
 
 
 def is_run_parked(values: Values, paths: Paths, steps: Iterable[Step]) -> bool:
@@ -390,6 +404,7 @@ class TreeBuilder:
             upgrades=len(run.previous_plans),
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
+            notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),
             left_out=self._omitted.get(0, 0),
             exception=self._values.raised(run.no, error),

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -31,6 +31,7 @@ class RunSummary(_message.Message):
     AWAITED_RUN_FIELD_NUMBER: _ClassVar[int]
     IS_PARKED_FIELD_NUMBER: _ClassVar[int]
     DISMISSED_FIELD_NUMBER: _ClassVar[int]
+    HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -54,10 +55,11 @@ class RunSummary(_message.Message):
     awaited_run: str
     is_parked: bool
     dismissed: str
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ...) -> None: ...
+    has_notices: bool
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal", "notices")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -88,6 +90,7 @@ class RunView(_message.Message):
     AWAITED_RUN_FIELD_NUMBER: _ClassVar[int]
     IS_PARKED_FIELD_NUMBER: _ClassVar[int]
     DISMISSED_FIELD_NUMBER: _ClassVar[int]
+    HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -107,6 +110,7 @@ class RunView(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     EXCEPTION_FIELD_NUMBER: _ClassVar[int]
     CONTESTED_SIGNAL_FIELD_NUMBER: _ClassVar[int]
+    NOTICES_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -130,6 +134,7 @@ class RunView(_message.Message):
     awaited_run: str
     is_parked: bool
     dismissed: str
+    has_notices: bool
     params: bytes
     outputs: bytes
     error: bytes
@@ -149,7 +154,8 @@ class RunView(_message.Message):
     left_out: int
     exception: bytes
     contested_signal: str
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ...) -> None: ...
+    notices: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ..., notices: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -1025,7 +1031,7 @@ class TrialInput(_message.Message):
     def __init__(self, function: _Optional[_Union[NeededFunction, _Mapping]] = ..., variables: _Optional[bytes] = ..., hidden: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class InboxItem(_message.Message):
-    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run", "has_conversation")
+    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run", "has_conversation", "is_notice")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1047,6 +1053,7 @@ class InboxItem(_message.Message):
     RETURNS_FIELD_NUMBER: _ClassVar[int]
     PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
     HAS_CONVERSATION_FIELD_NUMBER: _ClassVar[int]
+    IS_NOTICE_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     path: str
@@ -1061,7 +1068,8 @@ class InboxItem(_message.Message):
     returns: str
     parks_run: bool
     has_conversation: bool
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ...) -> None: ...
+    is_notice: bool
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ..., is_notice: bool = ...) -> None: ...
 
 class ArtifactView(_message.Message):
     __slots__ = ("path", "name", "size", "sha256", "mode")

@@ -36,8 +36,8 @@ async def list_inbox(reader: RunReader, run_id: str = "", limit: Limit = 1000, c
 
 
 def _sort_key(item: InboxItem) -> tuple[str, str, str]:
-    """Return a unique key. A schedule and a trigger may have the same name."""
-    return f"{item.since:020}", item.run_id, item.path if item.run_id else f"{item.path} {item.kind}"
+    """Return a unique key. A schedule and a trigger may have the same name, and a run several notices."""
+    return f"{item.since:020}", item.run_id, f"{item.path} {item.kind}"
 
 
 @frozen

@@ -1,4 +1,4 @@
-"""`graft dismiss`: stop listing failed runs as failing."""
+"""`graft dismiss`: clear the notices of runs, and stop listing them as failing."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 @reason_option()
 @location_options
 def command(runs: tuple[str, ...], flow: str | None, reason: str, location: Location) -> int:
-    """Dismiss failed runs that need no more attention.
+    """Dismiss failed runs, and runs with notices, that need no more attention.
 
     They leave the web UI's Overview and `graft runs --where failing`, for all users. They keep their status, and are
-    listed again if a retry fails.
+    listed again if a retry fails. Their notices leave the inbox.
     """
     from graft.cli.session import run_with_service
 

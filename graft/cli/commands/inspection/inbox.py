@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 def command(stale: bool, as_json: bool, location: Location) -> None:
     """List approvals, uncertain steps, steps that gave up or have no member or worker, and paused runs, oldest first.
 
+    Notices, such as that a step may have taken effect, stay after their run has ended, until it is dismissed.
+
     Schedules and triggers are listed while a restore or a forced failover keeps them paused, as are the signal waits
     of the runs that it affects. If the cluster accepts webhooks, all signal waits are listed with their URLs.
     """
@@ -70,6 +72,8 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         if item.returns:
             expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
             yield [(f"  JSON is the step's result, {expected}", "dim")]
+    elif item.is_notice:
+        yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    once you have dealt with it", "dim")]
     elif item.kind == "signal":
         if item.lost_signal:
             command = f"  graft signal {quote(item.run_id)} {quote(item.lost_signal)}{flags}"

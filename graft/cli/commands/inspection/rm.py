@@ -64,7 +64,7 @@ def prune(
     """Remove finished runs with their results, history and logs. This cannot be undone.
 
     Pass --older-than, --keep or both. Active runs are neither removed nor counted. A run is kept while
-    another has yet to read its outcome.
+    another has yet to read its outcome, or while it has notices in the inbox.
     """
     from graft.cli.session import run_with_service
 

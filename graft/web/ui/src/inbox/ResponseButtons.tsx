@@ -4,6 +4,7 @@ import { Link, useLocation } from "react-router";
 import type { Schemas } from "../api/client";
 import { useCanWrite } from "../api/session";
 import { Button, CopyButton } from "../components";
+import { DismissRunButton } from "../overview/Dismissal";
 import { RetryDialog } from "../run/actions/RetryDialog";
 import { ApproveDialog, RejectDialog, ResolveDialog } from "./ResponseDialogs";
 import { subjectOf } from "./subject";
@@ -45,6 +46,7 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           </Button>
         </>
       )}
+      {item.is_notice && <DismissRunButton runId={item.run_id} />}
       {item.address && (
         <>
           <span className="muted small">Webhook URL</span>

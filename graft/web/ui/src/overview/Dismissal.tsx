@@ -26,7 +26,10 @@ export function DismissRunButton({ runId }: { runId: string }) {
           action={dismiss}
           onClose={onClose}
         >
-          <p>The run leaves the Overview for all users. It keeps its status, and returns if a retry fails.</p>
+          <p>
+            The run leaves the Overview for all users, and all its notices leave the inbox. It keeps its status, and
+            returns if a retry fails.
+          </p>
           <ReasonField />
         </ActionDialog>
       )}
