@@ -15,6 +15,7 @@ import trio
 from graft.api.bundles import split_base
 from graft.app.analysis.changed_files import bundled_files, walk_nodes
 from graft.app.analysis.changes import MAX_FLOWS
+from graft.app.analysis.exclusions import as_selected
 from graft.app.analysis.retry_preview import upgrade_hint
 from graft.app.flows.loading import compile_flow
 from graft.app.flows.pinning import project_modules
@@ -115,7 +116,7 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
 
 def _has_same_plan(run: RunView, flow: str) -> bool:
     try:
-        plan = with_executor(compile_flow(flow, allow_outside=True).plan, run.plan.executor)
+        plan = with_executor(as_selected(run, compile_flow(flow, allow_outside=True).plan), run.plan.executor)
         return plan_hash(run.plan) in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
     except GraftError:
         return False

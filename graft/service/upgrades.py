@@ -39,9 +39,10 @@ from graft.plan.actions import FlowAction, WaitAction
 from graft.plan.added_nodes import GROUP
 from graft.plan.joins import DEFAULT_JOIN, READY, RULES
 from graft.plan.migration import align_plan, compare_plans, definition, nodes_of, nodes_to_rerun, short_hash
+from graft.plan.partial_runs import isolate_like
 from graft.plan.spilled import is_spilled, with_json_forms
 from graft.service.queries.history import RunReader
-from graft.statuses import FINAL, REUSED
+from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.usercode.environments.flow_base import is_same_base
 
 _CONTROL_KEYS: Final = ("for_each", "repeat", "join", "on_failure", "catch")
@@ -65,7 +66,7 @@ def plan_upgrade(
         RunConflict: If the upgrade would have no effect.
     """
     old = values.plan(run.no).plan
-    plan = align_plan(old, flow)
+    plan = align_plan(old, _as_selected(values, run, flow))
     if stale is not None and not (isinstance(stale, list) and all(isinstance(path, str) for path in stale)):
         raise UsageError("the data of an upgrade must be a list of node paths")
     changes = compare_plans(old, plan, keep, stale or ())
@@ -84,6 +85,17 @@ def plan_upgrade(
     return plan, UpgradeRun(
         run.no, plan_hash(plan), run.generation, params, rerun, inside, base, description, from_step=from_step
     )
+
+
+def _as_selected(values: Values, run: Run, flow: Plan) -> Plan:
+    """Return the plan that a run gets from `flow`. With `--only`, the flow's outputs would read excluded nodes."""
+    old = values.plan(run.no)
+    isolated = isolate_like(old.plan, flow)
+    if isolated is flow:
+        return flow
+    steps = (values.step(run.no, 0, ordinal) for ordinal in old.blocks[0].body)
+    is_partial = any(step is not None and step.reason in (NOT_SELECTED, REUSED) for step in steps)
+    return isolated if is_partial else flow
 
 
 def _migrate_params(values: Values, run: Run, old: Plan, new: Plan) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from graft.api.bundles import is_directory_base
+from graft.app.analysis.exclusions import as_selected
 from graft.errors import GraftError
 from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.artifacts import below_scratch, files_in
@@ -71,7 +72,7 @@ def changed_flow(view: RunView) -> Path | None:
     from graft_dsl import compile_file
 
     try:
-        plan = compile_file(file, flows=_reject_import, allow_outside=True).plan
+        plan = as_selected(view, compile_file(file, flows=_reject_import, allow_outside=True).plan)
         return None if plan_hash(with_executor(plan, view.plan.executor)) == plan_hash(view.plan) else file
     except _NeedsImport:
         return None

@@ -21,6 +21,7 @@ from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
 from graft.app.analysis.changes import changed_flow
+from graft.app.analysis.exclusions import excluded_nodes
 from graft.app.analysis.failures import tolerated_errors
 from graft.app.analysis.outline import (
     downstream_nodes,
@@ -57,7 +58,7 @@ class ReopenedScope(msgspec.Struct, frozen=True):
     """A scope that a retry reopens.
 
     Steps in `rerun` restart, those in `inside` contain a step that restarts, and the rest are kept. `block` is None for
-    a map or a loop.
+    a map or a loop. `steps` omits those that stay excluded by `--from` or `--only`.
     """
 
     block: Block | None
@@ -115,13 +116,15 @@ def reopened_scopes(
     known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
     starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
     starts |= {step: restarts or starts.get(step, False) for step, restarts in (changed or {}).items()}
+    unsuccessful = {step.path for step in view.steps if step.status != "succeeded"}
+    excluded = excluded_nodes(view, view.plan, unsuccessful | starts.keys(), [] if path is None else [path])
     added = {addition.path: addition.plan for addition in view.added}
     waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
         (view.plan, view.plan.root, view.steps, False)
     ]
     while waiting:
         plan, container, steps, whole = waiting.pop()
-        steps = tuple(step for step in steps if undone_path(step.path) is None)
+        steps = tuple(step for step in steps if undone_path(step.path) is None and step.path not in excluded)
         all_paths = frozenset(step.path for step in steps)
         block = None if isinstance(container, str) else container
         rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
@@ -227,7 +230,8 @@ def executed_handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
             reasons.setdefault(node.name, "after a failure")
         elif node.needs and all(dependency in reasons for dependency in node.needs):
             reasons.setdefault(node.name, reasons[node.needs[0]])
-        step = steps[node.name]
+        if (step := steps.get(node.name)) is None:
+            continue  # It is excluded from the run.
         if node.name in reasons and step.started_at and step.status != "skipped" and node.kind not in EFFECT_FREE_KINDS:
             yield step.path, reasons[node.name]
 

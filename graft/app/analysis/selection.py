@@ -30,6 +30,7 @@ from graft.errors import UsageError
 from graft.plan import Action, Block, Node, Plan
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
+from graft.plan.partial_runs import isolate
 from graft.plan.placement import required_anchors
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
@@ -92,7 +93,7 @@ async def select(
     _check_name(block, name, is_only=only is not None)
     if only is not None:
         chosen, required = {name}, _needs(block, name)
-        plan = _isolate(plan, name)
+        plan = isolate(plan, name)
     else:
         chosen = {name} | downstream_nodes(block, name)
         required = {node.name for node in block.nodes} - chosen
@@ -237,14 +238,6 @@ def _names_read(plan: Plan, node: Node) -> set[str]:
             block = plan.blocks[index]
             waiting += (*block.nodes, *block.finals)
     return names
-
-
-def _isolate(plan: Plan, name: str) -> Plan:
-    """Return a copy of `plan` that outputs only the result of `name` and drops its `catch` handlers."""
-    nodes = tuple(attrs.evolve(node, catch=()) if node.name == name else node for node in plan.root.nodes)
-    result = ("call", "default", (("var", f"{name}.out"), ("const", None)), ())
-    root = attrs.evolve(plan.root, nodes=nodes, outputs=("dict", (("const", name), result)))
-    return attrs.evolve(plan, blocks=(root, *plan.blocks[1:]))
 
 
 def _needs(block: Block, name: str) -> set[str]:

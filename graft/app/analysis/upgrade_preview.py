@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Literal
 from attrs import evolve, frozen
 
 from graft.api.runs import StepView, is_in_step
+from graft.app.analysis.exclusions import as_selected, excluded_nodes
 from graft.app.analysis.outline import plan_nodes, plan_path, topological_order
 from graft.app.analysis.retry_preview import Migration, undone_steps
 from graft.errors import RunConflict
 from graft.plan.calls import is_function
 from graft.plan.migration import NodeChange, align_plan, compare_plans, nodes_of, short_hash
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL
+from graft.statuses import FINAL, NOT_SELECTED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView
     from graft.plan import Block, Node, Plan
 
-EffectKind = Literal["keep", "rerun", "new", "gone", "later", "replay"]
+EffectKind = Literal["keep", "rerun", "new", "gone", "later", "replay", "excluded"]
 FAILED = "it did not succeed"
 EFFECT_LABELS: dict[EffectKind, str] = {
     "keep": "keeps",
@@ -34,6 +35,7 @@ EFFECT_LABELS: dict[EffectKind, str] = {
     "new": "new",
     "gone": "removed",
     "later": "pending",
+    "excluded": "not selected",
 }
 
 
@@ -64,7 +66,7 @@ def upgrade_effects(
 
 def plan_migration(view: RunView, flow: Plan, stale: Mapping[str, str], keep: Sequence[str] = ()) -> Migration:
     """Apply a new plan to the view of a run, so that the rules of a retry predict the upgrade step by step."""
-    plan = align_plan(view.plan, flow)
+    plan = align_plan(view.plan, as_selected(view, flow))
     changes = {change.path: change for change in compare_plans(view.plan, plan, keep, stale)}
     nodes, changed = plan_nodes(plan), dict[str, bool]()
     added = [path for path, change in changes.items() if change.fate == "new"]
@@ -101,6 +103,10 @@ class _UpgradePlanner:
         self._undone = {plan_path(path) for path in undone_steps(view.steps)} if self._is_finished else set()
         self._statuses: dict[str, set[str]] = {}  # by node, including its map items
         self._add_statuses(view.steps, is_kept=False)
+        rerun = {path for path, change in changes.items() if change.fate != "same" or change.is_inside}
+        rerun |= {step.path for step in view.steps if self._did_fail(step.path)}
+        self._excluded = excluded_nodes(view, plan, rerun)
+        self._included = {step.path for step in view.steps if step.reason == NOT_SELECTED} - self._excluded
 
     def _add_statuses(self, steps: Sequence[StepView], *, is_kept: bool) -> None:
         """Record steps. Those in a scope that has succeeded and stays closed are kept, even if they failed."""
@@ -122,7 +128,9 @@ class _UpgradePlanner:
             reason = self._rerun_reason(path, change) or (None if before is None else f"after {before}")
             if reason is None and node in block.finals and started:
                 reason = "`finally` always runs"
-            if change is not None and change.fate == "new":
+            if path in self._excluded:
+                effects.append(NodeEffect(path, "excluded"))
+            elif change is not None and change.fate == "new":
                 effects.append(NodeEffect(path, "new"))
                 rerun[node.name] = node.name
             elif is_function(node) and started:
@@ -155,6 +163,8 @@ class _UpgradePlanner:
     def _rerun_reason(self, path: str, change: NodeChange | None) -> str | None:
         if change is not None and change.fate == "changed":
             return self._stale.get(path, "it has changed")
+        if path in self._included:
+            return "its result is now needed"
         if path in self._undone:
             return "it was undone"
         if self._did_fail(path) and not any(other.startswith(f"{path}/") for other in self._statuses):
@@ -186,6 +196,7 @@ def describe_upgrade(
     """Describe what an upgrade will do. Raises RunConflict if `plan` belongs to a different flow."""
     if plan.name != view.name:
         raise RunConflict(f"run {view.run_id} belongs to the flow {view.name}, not {plan.name}")
+    plan = as_selected(view, plan)
     hashes = "to new code" if plan == view.plan else f"from plan {short_hash(view.plan)} to {short_hash(plan)}"
     head = f"upgrade {view.run_id} ({view.name}) {hashes}, generation {view.generation + 1}"
     return [head, *describe_effects(list(upgrade_effects(view, plan, keep, stale)))]

@@ -12,6 +12,7 @@ from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
 from graft.engine.operations import answers, interaction, key_choice, peer_waits
+from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.operations.review import pause_suspect_saga
@@ -164,7 +165,8 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     s.children[scope.run, scope.no] = {}
     children = {step.ordinal: step for step in rerun.steps_in(scope) if not step.earlier}
     for ordinal in sorted(incompatible_ordinals(scope, old_graph, s.graph_of(scope)) & children.keys()):
-        reset_step(s, children.pop(ordinal), rerun, is_undone=True)
+        if not is_excluded(s, s.graph_of(scope), children[ordinal]):
+            reset_step(s, children.pop(ordinal), rerun, is_undone=True)
     if scope.history is not None:
         _reopen_async(s, scope, children, rerun)
         return
@@ -281,7 +283,10 @@ def _select_reruns(s: State, scope: Scope, children: dict[int, Step], rerun: Rer
     if scope.kind == "loop":
         return loops.iterations_to_rerun(children, (unfinished | forced) - partial, partial)
     restarted = (unfinished | forced | finals) - partial
-    restarted |= graph.descendants(restarted | partial)
+    named = [ordinal for no, ordinal in rerun.named if no == scope.no]
+    excluded = excluded_ordinals(s, graph, children.values(), restarted | partial, named)
+    restarted -= excluded
+    restarted |= graph.descendants(restarted | partial) - excluded
     return restarted, partial - restarted
 
 

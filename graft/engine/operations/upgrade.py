@@ -20,6 +20,7 @@ from graft.engine.commands import UpgradeRun
 from graft.engine.graph import BlockGraph, PlanGraph
 from graft.engine.operations import answers, pause_start, reopen
 from graft.engine.operations import pause as pausing
+from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals, switch_plan
 from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope, Step
 from graft.engine.scheduler import admission, shared_pools
@@ -329,7 +330,11 @@ class _UpgradeAnalysis:
         rerun |= {step.ordinal for step in children if step.status not in FINAL and not step.member} & _newly_blocked(
             old, new, children
         )
-        rerun |= new.descendants(rerun)
+        excluded = excluded_ordinals(self._s, new, children, rerun)
+        rerun |= {step.ordinal for step in children if is_excluded(self._s, new, step)}
+        rerun -= excluded
+        rerun |= new.descendants(rerun) - excluded
+        lost -= excluded
         return [
             step for step in children if step.ordinal in lost or (step.ordinal in rerun and step.status != "pending")
         ]

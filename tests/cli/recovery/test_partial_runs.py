@@ -1,0 +1,76 @@
+"""A retry or an upgrade of a run that was started with `--only` or `--from` keeps its selection."""
+
+from pathlib import Path
+
+import pytest
+
+FLOW = """
+    [nodes.checkout]
+    run = "echo checkout >> ran"
+    [nodes.build]
+    needs = ["checkout"]
+    run = "echo build >> ran"
+    [nodes.lint]
+    run = "echo lint >> ran"
+    [nodes.test]
+    needs = ["build"]
+    run = "echo test >> ran; test ! -e broken"
+    [nodes.release]
+    needs = ["test", "lint"]
+    run = "echo release >> ran"
+    [outputs]
+    released = "${ release.out }"
+"""
+
+
+def fail_partial_run(graft, write, flow=FLOW, option="--only"):
+    write("flow.toml", flow)
+    assert graft("run", "flow.toml").code == 0
+    Path("broken").touch()
+    assert graft("run", "flow.toml", option, "test", "--id", "part").code != 0
+    Path("broken").unlink()
+    Path("ran").unlink()
+
+
+def executed():
+    return set(Path("ran").read_text().split())
+
+
+def announced(result):
+    (line,) = (line for line in (result.out + result.err).splitlines() if "runs again:" in line)
+    return {entry.split()[0] for entry in line.partition(":")[2].split(",")}
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ([], {"test"}),
+        (["--from", "test"], {"test"}),
+        (["--from", "build"], {"checkout", "build", "test"}),
+        (["--from", "release"], {"test", "lint", "release"}),
+    ],
+)
+def test_a_retry_runs_an_excluded_node_only_if_it_is_named_or_needed(graft, write, options, expected):
+    fail_partial_run(graft, write)
+    result = graft("retry", "part", *options)
+    assert result.code == 0
+    assert executed() == announced(result) == expected
+    assert "has changed" not in result.err
+
+
+@pytest.mark.parametrize("retry", ["", 'retry = { attempts = 1, then = "pause" }'], ids=["failed", "parked"])
+def test_an_upgrade_does_not_run_an_excluded_node_even_if_that_has_changed(graft, write, retry):
+    flow = FLOW.replace("[nodes.test]", f"[nodes.test]\n{retry}")
+    fail_partial_run(graft, write, flow)
+    write("flow.toml", flow.replace("broken", "fixed").replace("[nodes.lint]", "[nodes.lint]\nfor_each = [1, 2]"))
+    result = graft("upgrade", "part", "--to", "flow.toml")
+    assert result.code == 0
+    assert executed() == announced(result) == {"test"}
+
+
+def test_a_retry_keeps_the_reused_results_that_follow_a_skipped_node(graft, write):
+    flow = FLOW.replace("[nodes.checkout]", "[nodes.checkout]\nwhen = \"run.id == 'never'\"")
+    fail_partial_run(graft, write, flow.replace("[nodes.build]", '[nodes.build]\njoin = "all_done"'), "--from")
+    result = graft("retry", "part")
+    assert result.code == 0
+    assert executed() == announced(result) == {"test", "release"}
