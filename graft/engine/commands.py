@@ -99,11 +99,13 @@ class RegisterPlan(Command):
     """Store a plan. Idempotent.
 
     `retention` sets the flow's `RunRetention`. `(0, 0)` restores the default, and None leaves it unchanged.
+    With `keeps_pools`, the plan's pools do not replace the existing ones.
     """
 
     tag = 1
     plan: bytes  # canonical JSON
     retention: Annotated[tuple[int, int] | None, Since(4)] = None
+    keeps_pools: Annotated[bool, Since(14)] = False
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -679,7 +681,10 @@ class RemoveDeployment(Command):
 
 
 class RegisterRelease(Command):
-    """Record that a worker of a release has connected. A new release becomes current. Idempotent."""
+    """Record that a worker of a release has connected. A new release becomes current. Idempotent.
+
+    The result is a warning for the worker, if there is one.
+    """
 
     tag = 100
     since_version = 13
@@ -687,6 +692,7 @@ class RegisterRelease(Command):
     release: str
     flows: tuple[ReleaseFlow, ...]  # their plans must be registered
     note: str = ""  # user
+    may_take_over: Annotated[bool, Since(14)] = False  # the worker has just started, and its release has no name
 
 
 class ConfirmEnded(Command):

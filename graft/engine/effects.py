@@ -62,6 +62,12 @@ class PlansReleased(msgspec.Struct, frozen=True):
     plans: tuple[str, ...]
 
 
+class ReleaseReduced(msgspec.Struct, frozen=True):
+    """Notice that a release has become current and removed schedules or triggers, which members log."""
+
+    message: str
+
+
 class RunRemoved(msgspec.Struct, frozen=True):
     """Notice that a run was removed, so members can delete its local data. `plans` may now be unused."""
 
@@ -101,7 +107,17 @@ class Happened(msgspec.Struct, frozen=True):
     cost: float = 0.0  # what the entry charged to the run, for metrics; not part of the stored history
 
 
-Effect = StartAttempt | CancelAttempt | Decide | RunEnded | PlansReleased | RunRemoved | Happened | Announced
+Effect = (
+    StartAttempt
+    | CancelAttempt
+    | Decide
+    | RunEnded
+    | PlansReleased
+    | ReleaseReduced
+    | RunRemoved
+    | Happened
+    | Announced
+)
 
 
 class Applied(msgspec.Struct, frozen=True):

@@ -217,7 +217,8 @@ class Engine:
         if hash not in self.state.plans:
             self.load_plan(plan_graph(plan, hash))
         self.state.write("plans", bytes.fromhex(hash), command.plan)
-        pools.declare(self.state, pools.declared(self.state.plans[hash]).items())
+        if not command.keeps_pools:
+            pools.declare(self.state, pools.declared(self.state.plans[hash]).items())
         if command.retention is not None:
             removal.set_retention(self.state, plan.stored_name, command.retention)
         self._result = hash
@@ -456,8 +457,9 @@ class Engine:
         return deployments.check_user_change(self.state, command.flow) or deployments.remove(self.state, command)
 
     def _register_release(self, command: RegisterRelease) -> str | None:
-        rejection = apps.register(self.state, command)
+        rejection = apps.check_registration(self.state, command)
         if rejection is None:
+            self._result = apps.register(self.state, command)
             dispatch.release_offered(self.state)
         return rejection
 

@@ -38,7 +38,10 @@ Role = Literal["body", "undo", "check"]
 
 
 class Requirements(NamedTuple):
-    """A step's requirements for a member: node kind, `runs_on` labels ("*" matches any value) and resources."""
+    """A step's requirements for a member: node kind, `runs_on` labels ("*" matches any value) and resources.
+
+    The only label of an app's step is `("flow", NAME)`, which applies to the member's workers.
+    """
 
     kind: str
     labels: tuple[tuple[str, str], ...] = ()

@@ -23,7 +23,7 @@ from graft.engine.records import Member
 from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER
+from graft.plan.apps import NO_WORKER, WHOLE_RELEASE_RULES
 from graft.statuses import LOST_MEMBER, MAY_STILL_RUN
 
 MAX_PAST: Final = 8  # past incarnations remembered, to reject late registrations
@@ -52,6 +52,8 @@ def register(s: State, command: RegisterMember) -> str | None:
         previous_rules, s.meta.rules = s.meta.rules, command.rules
         if previous_rules < FAIR_RULES <= command.rules:
             fairness.enable(s)
+        if previous_rules < WHOLE_RELEASE_RULES <= command.rules:
+            s.rebuild_queue()
     dispatch.members_changed(s)
     return None
 

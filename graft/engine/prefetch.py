@@ -80,8 +80,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
         case ActivateVersion(flow=flow, number=number) if flow in s.deployments:
             if (version := s.deployments[flow].version(number)) is not None and version.plan not in s.plans:
                 loads.append(Want("plan", version.plan))
-        case RegisterRelease(flows=flows):
-            loads += [Want("plan", flow.plan) for flow in flows if flow.plan not in s.plans]
+        case RegisterRelease():
+            loads += [Want("plan", plan) for plan in apps.plans_of(s, command) if plan not in s.plans]
         case TimersDue():
             plans = (flow.plan for release in apps.successors(s) for flow in release.flows)
             loads += [Want("plan", plan) for plan in plans if plan not in s.plans]

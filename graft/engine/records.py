@@ -821,10 +821,15 @@ class App(NamedRecord):
     """An app (`graft.engine.registries.apps`). Invariant: `current` names one of its `Release` records."""
 
     type_tag = "app"
+    first_fields = 4
 
     current: str = ""
     current_since: int = 0  # Unix ms
     vacant_since: int = 0  # the wall time since which the current release has had no worker, or 0 if it has one
+    pauses: tuple[tuple[str, str, str], ...] = ()  # flow, name and note of the paused schedules of removed flows
+    is_connecting: bool = False  # a worker has registered the current release, and its slots have yet to follow
+    displaced: str = ""  # the release that the current one has replaced without waiting for `replaced_at`
+    displaced_until: int = 0  # the wall time until which a worker of that release makes it current again
 
     @property
     def replaced_at(self) -> int:
@@ -836,6 +841,7 @@ class Release(NamedRecord):
     """A release of an app, named `APP@RELEASE`. Invariant: `has_workers` follows the slots of the live members."""
 
     type_tag = "release"
+    first_fields = 8
 
     app: str = ""  # the stored name
     release: str = ""
@@ -844,6 +850,8 @@ class Release(NamedRecord):
     note: str = ""  # user of its latest connection
     has_workers: bool = False
     offered: int = 0  # sequence number of when a worker last connected, or it became current
+    flow_names: tuple[str, ...] = ()  # unqualified; empty if it was last registered before `WHOLE_RELEASE_RULES`
+    extended: int = 0  # sequence number of when a later worker last added a flow to it
 
 
 class FlowRetention(NamedRecord):

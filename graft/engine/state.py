@@ -63,10 +63,12 @@ from graft.engine.scheduler.pool_ledger import DeclarationIndex, PoolLedger, wai
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
 from graft.ids import ScopeKey, StepKey
+from graft.namespaces import unqualified
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
-from graft.plan.apps import SCHEME, release_of, slot_kind, split_app_base
+from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, release_of, slot_kind, split_app_base
 from graft.plan.calls import is_function
+from graft.plan.hooks import flow_of
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -393,7 +395,9 @@ class State:
             # The member only relays the attempt, so its labels, resources and location are irrelevant.
             release = step.release if step.member else own.release
             kind = slot_kind(own.app, release, is_function=is_function(self.node_of(step)))
-            return QueueLine(Requirements(kind), line.uses)
+            if self.meta.rules < WHOLE_RELEASE_RULES:
+                return QueueLine(Requirements(kind), line.uses)
+            return QueueLine(Requirements(kind, (("flow", flow_of(unqualified(run.name))),)), line.uses)
         return line if step.affinity is None else line.bound_to(step.affinity)
 
     def retry_of(self, step: Step) -> Retry | None:
@@ -742,11 +746,15 @@ class State:
             self.keys.wait(run.waits_for, run_owner(run.no), run.position)
 
     def rebuild_queue(self) -> None:
-        """Rebuild the queue after the scheduling rules changed."""
+        """Rebuild the queue and the index of stranded steps after the scheduling rules changed."""
         waiting = [self.steps[key] for key in self.queue]
         self.queue = FairQueue()
         for step in waiting:
             self.enter_queue(step)
+        stranded = [key for keys in self.placement.stranded.values() for key in keys]
+        self.placement.stranded.clear()
+        for key in stranded:
+            self.placement.strand(self.line_of(self.steps[key]).requirements, key)
 
     def _reindex_step(self, step: Step) -> None:
         key = (step.run, step.scope, step.ordinal)

@@ -17,6 +17,10 @@ from graft.namespaces import namespace_of, qualify
 APPS_SINCE: Final = 13
 """The first cluster version that supports apps."""
 
+WHOLE_RELEASE_RULES: Final = 11
+"""From these rules on, a release has the flows, schedules and triggers of all its workers, and not only those of the
+latest. A step needs a worker that has its flow, and the pause of a schedule outlasts the removal of its flow."""
+
 APP_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 RELEASE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]{0,127}")
 SCHEME: Final = "app:"
@@ -103,6 +107,11 @@ def release_key(stored_app: str, release: str) -> str:
 def slot_kind(stored_app: str, release: str, *, is_function: bool) -> str:
     """Return the kind of slot that a release's flow functions, or its other steps, occupy."""
     return APP_SLOT + release_key(stored_app, release) + (_FUNCTIONS if is_function else "")
+
+
+def missing_flow_slot(kind: str, flow: str) -> tuple[str, int]:
+    """Return the entry among a member's slots which says that none of those of a kind can serve a flow."""
+    return f"{kind}!{flow}", 0
 
 
 def split_slot_kind(kind: str) -> AppRelease | None:

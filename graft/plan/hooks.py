@@ -37,3 +37,9 @@ def hook_plan(plan: Plan, hook: Node) -> Plan:
 def step_name(event: str) -> str:
     """Return the name of a hook's step, which cannot collide with a user's node."""
     return f"on.{event}"
+
+
+def flow_of(run_name: str) -> str:
+    """Return the flow that declares a hook, given the name of the hook's plan. Other names are returned unchanged."""
+    flow, _, event = run_name.rpartition(f".{step_name('')}")
+    return flow if flow and event in EVENTS else run_name

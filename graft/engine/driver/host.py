@@ -47,7 +47,7 @@ from graft.engine.driver.orders import (
     StopAttempt,
     SubmitCommand,
 )
-from graft.engine.effects import Announced, PlansReleased
+from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.engine.records import ANY_EXECUTOR
 from graft.errors import Rejected, RunConflict, too_old
 from graft.ids import StepKey
@@ -594,6 +594,10 @@ class Host:
         for observer in self.observers:
             observer.plans_released(order.plans)
 
+    def _report_reduced(self, order: ReleaseReduced) -> None:
+        for observer in self.observers:
+            observer.release_reduced(order.message)
+
     def _report_removed(self, order: RunRemoved) -> None:
         for observer in self.observers:
             observer.run_removed(order.run_id, order.plans)
@@ -628,6 +632,7 @@ _ORDER_HANDLERS: Final[dict[type, Callable[[Host, Any], None]]] = {
     Happened: Host._report_events,
     Announced: Host._announce,
     RunEnded: Host._report_finished,
+    ReleaseReduced: Host._report_reduced,
     PlansReleased: Host._report_released,
     RunRemoved: Host._report_removed,
 }

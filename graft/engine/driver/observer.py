@@ -30,6 +30,9 @@ class MemberObserver:
     def plans_released(self, plans: Sequence[str]) -> None:
         """Handle the deletion of deployed versions with these plan hashes."""
 
+    def release_reduced(self, text: str) -> None:
+        """Handle the message that a release of an app has removed schedules or triggers."""
+
     def tokens_changed(self, text: str, by: str) -> None:
         """Handle the audit message for a token that the user `by` created or revoked."""
 

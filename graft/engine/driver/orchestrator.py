@@ -55,7 +55,7 @@ from graft.engine.driver.state.evaluation import Decider
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
-from graft.engine.effects import Announced, PlansReleased
+from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.plan.apps import split_app_base
 from graft.raft.driver.overlay import Overlay
 from graft.statuses import INTERRUPTED
@@ -261,7 +261,7 @@ class Orchestrator:
     def _decide_later(self, effect: Decide) -> None:
         self.decisions.add(effect)
 
-    def _forward(self, effect: Happened | Announced | PlansReleased | RunEnded | RunRemoved) -> Order:
+    def _forward(self, effect: Happened | Announced | PlansReleased | ReleaseReduced | RunEnded | RunRemoved) -> Order:
         return effect
 
 
@@ -272,6 +272,7 @@ _EFFECT_HANDLERS: Final[dict[type[Effect], Callable[[Orchestrator, Any], Order |
     Happened: Orchestrator._forward,
     Announced: Orchestrator._forward,
     RunEnded: Orchestrator._forward,
+    ReleaseReduced: Orchestrator._forward,
     PlansReleased: Orchestrator._forward,
     RunRemoved: Orchestrator._forward,
 }

@@ -9,7 +9,7 @@ import msgspec
 
 from graft.engine import Happened, RunEnded, RunRemoved
 from graft.engine.commands import Command
-from graft.engine.effects import Announced, PlansReleased
+from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.ids import StepKey
 from graft.worker.assignment import Assignment
 
@@ -66,5 +66,6 @@ Order = (
     | Announced
     | RunEnded
     | PlansReleased
+    | ReleaseReduced
     | RunRemoved
 )

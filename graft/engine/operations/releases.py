@@ -7,7 +7,8 @@ Moves are lazy, so a release costs nothing per sleeping run, and one that is wit
 moves to the current release when it needs a worker and its own release has none, or when a user asks for it.
 
 A step that its release cannot continue is parked. Its run then tries each release that has been *offered* since it last
-moved: one that has gained a worker or become current. That ends, because only outside events make offers.
+moved: one that has gained a worker or become current. It tries its own release again if that has gained a flow. This
+ends, because only outside events make offers.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ def _untried_release(s: State, run: Run) -> Release | None:
     offers = [
         release
         for release in s.releases_of(own.app)
-        if release.has_workers and release.release != own.release and release.offered > run.moved
+        if release.has_workers and (release.extended if release.release == own.release else release.offered) > run.moved
     ]
     return max(offers, key=lambda offer: (offer.release == s.apps[own.app].current, offer.offered), default=None)
 
@@ -117,10 +118,12 @@ def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
     """Park a step that its release could not continue, unless another can try. This handles `steps.REFUSED`."""
     step, error = item
     run = s.run_of(step)
-    if step.release == s.release_name(run) and (untried := _untried_release(s, run)) is not None:
+    has_moved = step.release != s.release_name(run)
+    if not has_moved and (untried := _untried_release(s, run)) is not None:
         _move(s, run, untried)
+        has_moved = True
     step.is_resumed = False
-    if step.release != s.release_name(run):
+    if has_moved:
         steps.refund(s, step, f"{MOVED}{s.release_name(run)}")
         return
     step.error = error

@@ -4,33 +4,56 @@ The flows of the current release are ordinary deployments, so schedules, trigger
 path. A release becomes current when it is first registered, or when the current one has had no worker for
 `VACANCY_MS`. A worker of an earlier release that merely restarts or reconnects therefore takes nothing over.
 
+In development, undoing an edit brings back an unnamed release. That need not wait if the app has no worker at all. The
+displaced release can reclaim its place for the rest of `VACANCY_MS`, so the eventual outcome is the same.
+
+The workers of a release may have imported different modules, so a release is the union of what they have registered.
+Refusing an incomplete worker was rejected: it would stop a web server, and the first to connect could not be judged.
+
 `graft.engine.operations.releases` moves runs between releases.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
-from graft.engine.effects import PlansReleased
-from graft.engine.records import App, Deployment, Release, ReleaseFlow
-from graft.engine.registries import deployments
-from graft.engine.scheduler import fairness
+from graft.engine.effects import PlansReleased, ReleaseReduced
+from graft.engine.records import App, DeployedVersion, Deployment, Release, ReleaseFlow
+from graft.engine.registries import deployments, schedules
+from graft.engine.scheduler import fairness, pools
 from graft.engine.state import State
 from graft.errors import PlanError
 from graft.namespaces import namespace_of, unqualified
-from graft.plan.apps import app_base, release_key, split_slot_kind
+from graft.plan.apps import WHOLE_RELEASE_RULES, app_base, release_key, split_slot_kind
+from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, decode_schedule, decode_trigger
 
 MAX_RELEASES: Final = 20
 """The number of releases of an app beyond which the oldest unused one is forgotten. It then counts as new."""
 
+MAX_PAUSES: Final = 1000
+"""The number of paused schedules of removed flows that an app remembers."""
 
-def register(s: State, command: RegisterRelease) -> str | None:
-    """Record that a worker of a release has connected, or return the reason for rejecting it."""
+
+def plans_of(s: State, command: RegisterRelease) -> list[str]:
+    """Return the hashes of the plans that a registration reads."""
+    return sorted({flow.plan for flow in (*command.flows, *_known_flows(s, command))})
+
+
+def check_registration(s: State, command: RegisterRelease) -> str | None:
+    """Return the reason for rejecting a worker, if there is one."""
     for flow in command.flows:
         if problem := _check_flow(s, command.app, flow):
             return problem
+    for flow in _completed_flows(s, command):
+        if problem := _check_flow(s, command.app, flow):
+            return f"with what other workers of the release {command.release} have declared, {problem}"
+    return None
 
+
+def register(s: State, command: RegisterRelease) -> str | None:
+    """Record that a worker has connected, after `check_registration`. Return a warning for it, if there is one."""
     app = s.apps.get(command.app)
     if app is None:
         app = App(name=command.app)
@@ -42,16 +65,103 @@ def register(s: State, command: RegisterRelease) -> str | None:
         release.registered_at = s.meta.clock
         s.add(release)
     s.edit(release)
-    release.flows = command.flows
+    flows = _completed_flows(s, command)
+    known = _by_name(s, _known_flows(s, command))
+    merged = known | _by_name(s, flows)
+    release.flows = tuple(merged.values())
+    if s.meta.rules >= WHOLE_RELEASE_RULES:
+        release.flow_names = tuple(map(unqualified, merged))
+        if not is_new and len(merged) > len(known):
+            release.extended = fairness.next_number(s)
     release.note = command.note
     release.offered = fairness.next_number(s)
 
+    warning = None
     if is_new:
-        _make_current(s, app, release)
+        warning = _make_current(s, app, release)
         _forget_old_releases(s, app)
     elif app.current == release.release:
-        _deploy_flows(s, release)
-    return None
+        # A flow that this worker lacks is not deployed again, since an operator may have removed it.
+        _deploy_flows(s, release, flows)
+    elif app.displaced == release.release and s.meta.wall < app.displaced_until:
+        warning = _make_current(s, app, release)
+    elif command.may_take_over and _is_idle(s, app):
+        warning = _take_over(s, app, release)
+    if app.current != release.release or s.meta.rules < WHOLE_RELEASE_RULES:
+        return warning
+    s.edit(app)
+    app.is_connecting = not release.has_workers
+    return warning or _describe_undeclared(s, command)
+
+
+def _known_flows(s: State, command: RegisterRelease) -> tuple[ReleaseFlow, ...]:
+    """Return the flows that earlier workers of a release have registered, and that it keeps."""
+    release = s.releases.get(release_key(command.app, command.release))
+    return () if release is None or s.meta.rules < WHOLE_RELEASE_RULES else release.flows
+
+
+def _by_name(s: State, flows: Iterable[ReleaseFlow]) -> dict[str, ReleaseFlow]:
+    return {s.plans[flow.plan].plan.stored_name: flow for flow in flows}
+
+
+def _completed_flows(s: State, command: RegisterRelease) -> list[ReleaseFlow]:
+    """Return a worker's flows, with the schedules and triggers that other workers of its release have given them."""
+    known = _by_name(s, _known_flows(s, command))
+    flows = []
+    for name, flow in _by_name(s, command.flows).items():
+        earlier = known.get(name, flow)
+        all_schedules = _latest_rules(earlier.schedules + flow.schedules, decode_schedule)
+        all_triggers = _latest_rules(earlier.triggers + flow.triggers, decode_trigger)
+        flows.append(flow._replace(schedules=all_schedules, triggers=all_triggers))
+    return flows
+
+
+def _latest_rules(
+    rules: Iterable[bytes], decode: Callable[[bytes], DeclaredSchedule | DeclaredTrigger]
+) -> tuple[bytes, ...]:
+    """Return the last rule of each name."""
+    return tuple({decode(rule).name: rule for rule in rules}.values())
+
+
+def _rule_names(flow: str, version: ReleaseFlow | DeployedVersion) -> set[str]:
+    """Return the schedules and triggers of a flow, as a message names them."""
+    names = {f"the schedule {decode_schedule(rule).name}" for rule in version.schedules}
+    return names | {f"the trigger {unqualified(flow)}:{decode_trigger(rule).name}" for rule in version.triggers}
+
+
+def _deployed_rules(s: State, app: str) -> set[str]:
+    names: set[str] = set()
+    for flow, deployment in s.deployments.items():
+        if deployments.app_of(deployment) == app:
+            names |= _rule_names(flow, deployment.current)
+    return names
+
+
+def _describe_undeclared(s: State, command: RegisterRelease) -> str | None:
+    """Describe what stays active although a worker lacks it. Its author may have meant to remove it."""
+    undeclared = _deployed_rules(s, command.app)
+    for name, flow in _by_name(s, command.flows).items():
+        undeclared -= _rule_names(name, flow)
+    if not undeclared:
+        return None
+    return (
+        f"the release {command.release} of {command.app} keeps what this worker does not declare: "
+        f"{', '.join(sorted(undeclared))}; only a release with another id removes schedules and triggers"
+    )
+
+
+def _is_idle(s: State, app: App) -> bool:
+    return not app.is_connecting and not any(release.has_workers for release in s.releases_of(app.name))
+
+
+def _take_over(s: State, app: App, release: Release) -> str | None:
+    """Make a release current at once, and let the displaced one return until it would have been replaced anyway."""
+    displaced = app.current
+    deadline = app.replaced_at
+    warning = _make_current(s, app, release)
+    app.displaced = displaced
+    app.displaced_until = deadline
+    return warning
 
 
 def _check_flow(s: State, app: str, flow: ReleaseFlow) -> str | None:
@@ -72,33 +182,67 @@ def _check_flow(s: State, app: str, flow: ReleaseFlow) -> str | None:
     return None
 
 
-def _make_current(s: State, app: App, release: Release) -> None:
+def _make_current(s: State, app: App, release: Release) -> str | None:
+    """Make a release current. Return a warning if that removes schedules or triggers."""
     s.edit(app)
+    app.displaced = ""
+    app.is_connecting = False
     app.current = release.release
     app.current_since = s.meta.clock
     app.vacant_since = 0 if release.has_workers else s.meta.wall
     s.edit(release)
     release.offered = fairness.next_number(s)
-    _deploy_flows(s, release)
+    rules = _deployed_rules(s, app.name)
+    _deploy_flows(s, release, release.flows)
     s.set_vacancy_timer(app)
 
+    removed = rules - _deployed_rules(s, app.name)
+    if not removed:
+        return None
+    warning = f"the release {release.release} of {app.name} is now current, and removes {', '.join(sorted(removed))}"
+    s.effects.append(ReleaseReduced(warning))
+    return warning
 
-def _deploy_flows(s: State, release: Release) -> None:
-    """Make the deployments of an app match a release. Unchanged ones are left alone, with their paused schedules."""
+
+def _deploy_flows(s: State, release: Release, flows: Iterable[ReleaseFlow]) -> None:
+    """Deploy flows of a release, and remove those that it lacks. Unchanged ones keep the state of their schedules."""
+    app = s.apps[release.app]
     base = app_base(unqualified(release.app), release.release)
-    flows = {s.plans[flow.plan].plan.stored_name: flow for flow in release.flows}
+    kept = _by_name(s, release.flows)
     for name, deployed in sorted(s.deployments.items()):
-        if name not in flows and deployments.app_of(deployed) == release.app:
+        if name not in kept and deployments.app_of(deployed) == release.app:
+            _remember_pauses(s, app, name)
             deployments.remove(s, RemoveDeployment(name, deployed.revision))
 
-    for name, flow in flows.items():
+    for name, flow in _by_name(s, flows).items():
         deployment = s.deployments.get(name)
         # Something else may have taken the name while this release was not current.
-        if deployment is not None and (deployments.app_of(deployment) != release.app or _runs(deployment, flow, base)):
+        if deployment is not None and deployments.app_of(deployment) != release.app:
+            continue
+        if deployment is not None and _runs(deployment, flow, base):
+            if s.meta.rules >= WHOLE_RELEASE_RULES:
+                # A run of another flow with this name may have changed them.
+                pools.declare(s, pools.declared(s.plans[flow.plan]).items())
             continue
         revision = 0 if deployment is None else deployment.revision
         command = DeployFlow(flow.plan, revision, base, "", flow.schedules, flow.triggers, flow.retention, release.note)
-        deployments.deploy(s, command)
+        deployments.deploy(s, command, _take_pauses(s, app, name))
+
+
+def _remember_pauses(s: State, app: App, flow: str) -> None:
+    if s.meta.rules >= WHOLE_RELEASE_RULES:
+        pauses = [(flow, name, note) for name, note in schedules.pauses_of(s, flow).items()]
+        s.edit(app)
+        app.pauses = (*app.pauses, *pauses)[-MAX_PAUSES:]
+
+
+def _take_pauses(s: State, app: App, flow: str) -> tuple[tuple[str, str], ...]:
+    """Remove and return the pauses that a flow had when a release removed it."""
+    pauses = tuple((name, note) for owner, name, note in app.pauses if owner == flow)
+    if pauses:
+        s.edit(app)
+        app.pauses = tuple(pause for pause in app.pauses if pause[0] != flow)
+    return pauses
 
 
 def _runs(deployment: Deployment, flow: ReleaseFlow, base: str) -> bool:
@@ -135,6 +279,7 @@ def update_workers(s: State) -> bool:
         app = s.apps[release.app]
         if app.current == release.release:
             s.edit(app)
+            app.is_connecting = False
             app.vacant_since = 0 if release.has_workers else s.meta.wall
         s.set_vacancy_timer(app)
     return has_gained

@@ -52,10 +52,13 @@ def check_user_change(s: State, flow: str) -> str | None:
     return f"the flow belongs to the app {unqualified(app)}: ship another release of that, or stop its workers first"
 
 
-def deploy(s: State, command: DeployFlow) -> int | str:
-    """Return the number of the activated version, or a rejection reason. Unchanged content adds no version."""
+def deploy(s: State, command: DeployFlow, pauses: tuple[tuple[str, str], ...] = ()) -> int | str:
+    """Return the number of the activated version, or a rejection reason. Unchanged content adds no version.
+
+    `pauses` is the `Deployment.pauses` of a flow that is not deployed yet.
+    """
     flow = s.plans[command.plan].plan.stored_name
-    deployment = s.deployments.get(flow) or Deployment(name=flow)
+    deployment = s.deployments.get(flow) or Deployment(name=flow, pauses=pauses)
     if command.revision != deployment.revision:
         return STALE
     try:

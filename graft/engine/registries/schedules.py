@@ -78,6 +78,15 @@ def _lasting_pause(schedule: Schedule) -> str:
     return "" if schedule.paused == suspects.PAUSED else schedule.paused
 
 
+def pauses_of(s: State, flow: str) -> dict[str, str]:
+    """Return the notes of a deployed flow's paused schedules by name, including those that a version has removed."""
+    pauses = dict(s.deployments[flow].pauses)
+    for name, schedule in sorted(s.schedules.items()):
+        if schedule.flow == flow and _lasting_pause(schedule):
+            pauses[name] = schedule.paused
+    return pauses
+
+
 def _transfer_pauses(
     s: State, flow: str, removed: list[Schedule], added: dict[str, DeclaredSchedule]
 ) -> dict[str, str]:

@@ -24,13 +24,14 @@ from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Con
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
-from graft.plan.apps import APP_SLOT, AppRelease, split_slot_kind
+from graft.plan.apps import APP_SLOT, AppRelease, missing_flow_slot, split_slot_kind
 from graft.plan.quantities import Amounts, render_amounts
 from graft.statuses import HOSTS_FAIL, NO_APP_WORKER, UNPLACEABLE
 
 SLACK: Final = 1  # extra attempts tolerated for locality
 ANY: Final = "*"  # in `runs_on`: matches any label value
 MAX_NAMED: Final = 3  # members listed in a message
+_NO_WORKER: Final = ("a worker",)
 
 
 class Eligibility(msgspec.Struct, frozen=True):
@@ -110,7 +111,7 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     live = sorted((member for member in members if member.live and not member.standby), key=lambda member: member.id)
     lacks = {member.id: unmet_requirements(member, requirements, min_version) for member in live}
     if live and (release := split_slot_kind(requirements.kind)) is not None:
-        return _choose_relays(release, [member for member in live if not lacks[member.id]])
+        return _choose_relays(release, live, lacks)
     if requirements.affinity and requirements.affinity.constraints and live:
         lacks = {member.id: lacks[member.id] for member in live if requirements.admits(member)}
         if all(lacks.values()):
@@ -132,10 +133,13 @@ def choose(requirements: Requirements, members: Collection[Member], min_version:
     )
 
 
-def _choose_relays(release: AppRelease, capable: Sequence[Member]) -> Eligibility:
+def _choose_relays(release: AppRelease, live: Sequence[Member], lacks: Mapping[str, tuple[str, ...]]) -> Eligibility:
     """Choose among the members that have a worker of a release. A draining one serves if no other can."""
+    capable = [member for member in live if not lacks[member.id]]
     if not capable:
-        reason = f"{UNPLACEABLE}{NO_APP_WORKER}{unqualified(release.app)}, release {release.release}, is connected"
+        flow = next((unmet[0] for unmet in lacks.values() if unmet != _NO_WORKER), None)
+        problem = "is connected" if flow is None else f"has imported {flow}"
+        reason = f"{UNPLACEABLE}{NO_APP_WORKER}{unqualified(release.app)}, release {release.release}, {problem}"
         return Eligibility((), is_placeable=False, reason=reason)
     staying = [member for member in capable if not member.stopping]
     accepting = [member for member in staying if not member.draining]
@@ -147,7 +151,9 @@ def unmet_requirements(member: Member, requirements: Requirements, min_version: 
     kind, required, needs, _ = requirements
     slots, labels = dict(member.slots), dict(member.labels)
     if kind[0] == APP_SLOT:
-        return () if slots.get(kind) else ("a worker",)
+        if not slots.get(kind):
+            return _NO_WORKER
+        return tuple(f"the flow {flow}" for _, flow in required if missing_flow_slot(kind, flow) in member.slots)
     lacks = []
     if member.version < min_version:
         lacks.append(f"version {min_version}")

@@ -26,7 +26,7 @@ from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import Order, ProposeCommand, ReportReplaced, RunAttempt, StopAttempt, SubmitCommand
-from graft.engine.effects import PlansReleased
+from graft.engine.effects import PlansReleased, ReleaseReduced
 from graft.errors import StorageError
 from graft.member.cluster.lease_times import LeaseTimes
 from graft.member.cluster.leases import Lease, LeaseGrantor
@@ -402,7 +402,7 @@ class FlowProcess:
                     self.replica.propose(command, done, refused)
                 case Happened():
                     self.cluster.run_changed(self, order)
-                case RunEnded() | PlansReleased() | RunRemoved() | ReportReplaced():
+                case RunEnded() | PlansReleased() | ReleaseReduced() | RunRemoved() | ReportReplaced():
                     pass
 
     def settled(self, assignment: Assignment, outcome: Outcome) -> None:
