@@ -394,6 +394,7 @@ class InboxItem:
             `store_full`, or `quarantined` after an internal error. `schedule` and `trigger` were paused by a restore
             or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
             release. Both continue by themselves when a suitable worker connects.
+            `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.

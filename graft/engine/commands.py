@@ -119,7 +119,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
         sleep, until              number (duration in ms, or Unix ms)
         wait                      data (the question as JSON), reason (its summary)
         wait, of a taken signal   number (that of the answer), error (if the payload has the wrong type)
-        items                     data (JSON), number (item count), reused (results)
+        items                     data (JSON), number (item count), reused (results), reason (a notice, if any)
         done, again               error, if the loop has no iterations left
 
     For a loop, `number` is the iteration count. `priority` and the concurrency `key` apply to steps that proceed.

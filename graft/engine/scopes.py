@@ -61,7 +61,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from graft.engine import calls, errors, expansion, items, loops, steps, suspects, uncertainty, undo
+from graft.engine import calls, errors, expansion, items, loops, notices, steps, suspects, uncertainty, undo
 from graft.engine.additions import DUPLICATE, claim_keys
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
@@ -154,6 +154,8 @@ def _open(s: State, item: tuple[Step, Decision | None]) -> None:
             loops.start(s, scope)
         else:
             assert decision is not None, f"{step} is a map without items"
+            if decision.reason:
+                notices.add(s, s.run_of(step), "reassigned_key", decision.reason, step)
             _start_map(s, scope, decision)
         return
     block = node.action.opens()

@@ -47,6 +47,7 @@ INBOX_KINDS = {
     "quarantined": "internal error",
     "schedule": "schedule paused",
     "trigger": "trigger paused",
+    "reassigned_key": "map items changed",
     "more": "further notices",
 }
 

@@ -24,6 +24,7 @@ from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import brief_value, reason_of
+from graft.engine.driver.state.reassigned_keys import describe_reassigned_key
 from graft.engine.driver.state.secret_params import plaintext_secrets, redact_decision, redactor_of
 from graft.engine.driver.state.spilled_values import (
     DecisionBlobs,
@@ -342,10 +343,12 @@ class Decider:
             reusable = lookup.reused_items(ordinal) if scope == 0 and effect.generation <= 1 else {}  # not on a rerun
         data, count = encode_items(items, keys)
         self._check_limits(data, "for_each")
+        notice = ""
         if effect.generation > 1:
             self._check_rerun(effect, data)
+            notice = describe_reassigned_key(self._values, effect.key, data)
         reused = tuple((i, _encode(reusable[key])) for i, key in enumerate(keys or ()) if key in reusable)
-        return Decision(scope, ordinal, "items", data=data, number=count, reused=reused)
+        return Decision(scope, ordinal, "items", data=data, number=count, reason=notice, reused=reused)
 
     def _check_rerun(self, effect: Decide, items: bytes) -> None:
         """Reject new map items that would repeat a `once` effect, or hide an effect from its undo."""

@@ -7,6 +7,7 @@ the state, because every member needs them to apply a log entry or to name a ste
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Final
 
@@ -53,6 +54,16 @@ class MapItems:
     def identities(self, *, by_name: bool) -> list[str]:
         """Return the names of the items, or the fingerprints of their JSON."""
         return list(self.names or ()) if by_name else list(map(self._fingerprint, range(len(self))))
+
+    def displaced_by(self, new: MapItems) -> Iterator[tuple[int, bool]]:
+        """Yield the position of each item that `new` replaces or moves, and whether it has moved."""
+        by_name = self.names is not None and new.names is not None
+        after = new.identities(by_name=by_name)
+        present = set(after)
+        for position, item in enumerate(self.identities(by_name=by_name)):
+            is_displaced = after[position] != item if position < len(after) else item in present
+            if is_displaced:
+                yield position, item in present
 
     def _fingerprint(self, index: int) -> str:
         return self._stored.fingerprints[index] if self._stored.starts else fingerprint(bytes(self._items[index]))

@@ -60,15 +60,9 @@ def _displaced_effects(values: Values, key: StepKey, data: bytes) -> Iterator[tu
     step = values.step(*key)
     if step is None or step.child == NONE:
         return
-    old, new = values.items(step.run, step.child), MapItems(data)
-    by_name = old.names is not None and new.names is not None
-    before, after = old.identities(by_name=by_name), new.identities(by_name=by_name)
-    present = set(after)
-    for position, item in enumerate(before):
-        is_displaced = after[position] != item if position < len(after) else item in present
-        if is_displaced:
-            for node in _nodes_with_effects(values, values.step(step.run, step.child, position)):
-                yield values.paths.path(step.run, step.child, position), node, item in present
+    for position, has_moved in values.items(step.run, step.child).displaced_by(MapItems(data)):
+        for node in nodes_with_effects(values, values.step(step.run, step.child, position)):
+            yield values.paths.path(step.run, step.child, position), node, has_moved
 
 
 def item_digests(values: Values, step: Step) -> tuple[str, ...]:
@@ -99,13 +93,14 @@ def _ancestry(values: Values, step: Step) -> list[tuple[Scope, int]]:
     return chain[::-1]
 
 
-def _nodes_with_effects(values: Values, step: Step | None) -> Iterator[Node]:
+def nodes_with_effects(values: Values, step: Step | None) -> Iterator[Node]:
+    """Yield the nodes of a step and of its descendants whose effects a retry has retained."""
     if step is None:
         return
     if step.may_have_effect:
         yield values.paths.node(values.scope(step.run, step.scope), step.ordinal)
     for ordinal in () if step.child == NONE else range(values.scope(step.run, step.child).retained_bound):
-        yield from _nodes_with_effects(values, values.step(step.run, step.child, ordinal))
+        yield from nodes_with_effects(values, values.step(step.run, step.child, ordinal))
 
 
 class _Effect(msgspec.Struct, array_like=True):

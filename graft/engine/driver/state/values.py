@@ -24,7 +24,7 @@ from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.graph import BlockGraph, PlanGraph, Role
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, RAISED, UNDO_INPUTS, Run, Scope, Step, value_key
-from graft.errors import AbsentValue
+from graft.errors import AbsentValue, StoreCorrupt
 from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Block, ErrorRecord, Node, Param
@@ -48,10 +48,12 @@ class Values:
         self.arguments = CallArguments(view)
         self.cipher = SecretCipher()  # cannot encrypt until a key is configured
         self._items = LruCache[tuple[int, int, int], MapItems](CACHED_MAPS)
+        self._dropped_maps = LruCache[tuple[int, int], dict[str, list[Scope]]](CACHED_MAPS)  # by run and generation
 
     def clear(self) -> None:
         """Clear the cache after the state was replaced."""
         self._items.clear()
+        self._dropped_maps.clear()
         self.arguments.clear()
 
     def lookup(self, run: int, scope: int, ordinal: int, key: str = "") -> Lookup:
@@ -145,6 +147,21 @@ class Values:
                 raise missing_error(f"the item list of scope {scope} of run {run}")
             items = self._items.put(key, MapItems(data))
         return items
+
+    def dropped_maps(self, run: int, path: str) -> list[Scope]:
+        """Return the scopes that the map at `path` had in earlier generations, and that a retry has dropped."""
+        record = self.run(run)
+        by_path = self._dropped_maps.get((run, record.generation))
+        if by_path is None:
+            by_path = {}
+            for no in range(record.next_scope):
+                scope = self._view.dropped_scope(run, no)
+                if scope is not None and scope.kind == "map" and scope.of == NONE and self._view.items(run, no):
+                    # The restart of an async flow may have deleted the scopes around it.
+                    with suppress(StoreCorrupt):
+                        by_path.setdefault(self.paths.path(run, no, NONE), []).append(scope)
+            self._dropped_maps.put((run, record.generation), by_path)
+        return by_path.get(path, [])
 
     def reused_items(self, run: int, ordinal: int) -> dict[str, Any]:
         """Return a root node's reused item results by key. They apply only to the first generation."""

@@ -24,6 +24,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   no_worker: ["No worker is connected", "warning", CircleHelp],
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
   store_full: ["Store full", "danger", OctagonAlert],
+  reassigned_key: ["Map items changed", "warning", CircleHelp],
   more: ["Further notices", "warning", CircleHelp],
 };
 
