@@ -1,4 +1,4 @@
-"""Observation of the project files that Python steps access.
+"""Observation of the files that Python steps access.
 
 An audit hook sees what Python opens, lists and imports, whichever library does it. `os.stat` and its relatives have no
 audit event, so they are wrapped. Uncached steps are observed too, because they may import a module or fill a memo that
@@ -74,6 +74,11 @@ _WRAPPERS: Final = frozenset(
 )
 """Graft's modules that wrap the functions which users call."""
 _IGNORED: Final = ("graft.", "graft_dsl.", "importlib.metadata", "importlib_metadata", "linecache")
+_MACHINE_DIRECTORIES: Final = (
+    *("/etc/", "/lib/", "/lib64/", "/run/", "/usr/", "/var/run/"),
+    *(f"{prefix}/" for prefix in (sys.prefix, sys.base_prefix)),
+)
+"""The directories of installed software and credentials, which differ between the machines that share a cache."""
 _IMPORT_FUNCTIONS: Final = frozenset({"_find_spec", "get_code"})
 _SUPERSEDED_BY: Final[dict[Kind, tuple[Kind, ...]]] = {
     "read": ("write",),
@@ -132,7 +137,9 @@ class Observer:
         path = os.path.abspath(os.path.join(os.path.realpath(before + parent), f"./{after}") if parent else name)
         watched = self.roots + _package_directories + self._link_targets
         is_inside = f"{path}/".startswith(watched) or name.startswith(self.roots)
-        if not (is_inside or not os.path.isabs(name)) or _is_excluded(path, self.roots):
+        if not is_inside and os.path.isabs(name) and not _may_be_outside_data(kind, path):
+            return
+        if _is_excluded(path, self.roots):
             return
         if kind in ("probe", "tree") and any(root.startswith(os.path.join(path, "")) for root in self.roots):
             return
@@ -251,6 +258,11 @@ def has_tree_changed(directory: str, state: State) -> bool:
     except OSError:
         return True
     return not isinstance(state, tuple) or changed_ns >= state[0]
+
+
+def _may_be_outside_data(kind: Kind, path: str) -> bool:
+    """Return whether an access outside the project counts. A `tree` does not, since libraries probe all of `/tmp`."""
+    return kind != "tree" and not f"{path}/".startswith(_MACHINE_DIRECTORIES)
 
 
 def _is_excluded(path: str, roots: tuple[str, ...]) -> bool:

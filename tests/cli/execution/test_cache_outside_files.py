@@ -1,0 +1,37 @@
+"""A cached task depends on the files that it reads outside its project."""
+
+from tests.cli.execution.test_cache_dependencies import run, write_flow
+
+READERS = """
+    import glob, mimetypes, os, tempfile
+    from pathlib import Path
+
+    DATA = Path(%r)
+
+    def read(): return int((DATA / "sales").read_text())
+    def listed(): return len(glob.glob(f"{DATA}/parts/*"))
+    def probed(): return 1 + os.path.exists(DATA / "corrections")
+
+    def unaffected():
+        mimetypes.init()
+        with tempfile.TemporaryDirectory(dir=DATA) as directory:
+            Path(directory, "copy").write_text("1")
+            return int(Path(directory, "copy").resolve().read_text())
+"""
+
+
+def test_a_change_outside_the_project_causes_a_miss(graft, write, tmp_path_factory):
+    data = tmp_path_factory.mktemp("data")
+    (data / "sales").write_text("1")
+    (data / "parts" / "1").mkdir(parents=True)
+    names = {"read", "listed", "probed", "unaffected"}
+    write("outside_readers.py", READERS % str(data))
+    write_flow("outside_readers", names)
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, 1), set())
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, 1), names)
+
+    (data / "sales").write_text("2")
+    (data / "parts" / "2").touch()
+    (data / "corrections").touch()
+    assert run(graft, "flow.toml") == (dict.fromkeys(names, 2) | {"unaffected": 1}, {"unaffected"})
+    assert str(data / "sales") in graft("explain", "last", "read").out
