@@ -41,7 +41,7 @@ from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import INIT_LOCK
 from graft.worker.results import encode_result
-from graft.worker.secrets import PREFIX
+from graft.worker.secrets import MASKED, PREFIX
 from graft.worker.spilled_inputs import InputLoader
 
 if TYPE_CHECKING:
@@ -106,7 +106,8 @@ class RunningAttempt:
         self._has_warned_of_heartbeat = False
         self.state: bytes | None = None  # the JSON state update
         self.adds: bytes | None = None  # the nodes that it adds to its run, as JSON
-        self._warning = ""  # the first
+        self.warning = ""  # the first
+        self.has_masked_value = False  # see `mask_value`
         self._files: StepFiles | None = None
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
@@ -216,7 +217,7 @@ class RunningAttempt:
     def warn(self, text: str) -> None:
         """Write a warning to the log. If the step succeeds, its first one also appears in the run's summary."""
         self.log.note(WARNING_PREFIX + text)
-        self._warning = self._warning or self.redact(text)[:MAX_WARNING_CHARS]
+        self.warning = self.warning or self.redact(text)[:MAX_WARNING_CHARS]
 
     # Timeout
 
@@ -350,7 +351,7 @@ class RunningAttempt:
     def update_state(self, update: Any) -> None:
         """Validate and record a state update. Raises StepFailure of type `output_schema` or `too_large`."""
         try:
-            data = self.redact_result(encode_result(update, None, MAX_STATE_BYTES))
+            data = self.mask_value(encode_result(update, None, MAX_STATE_BYTES), "the state update")
         except StepFailure as failure:
             title = failure.title.replace("the result", "the state update")
             raise StepFailure(failure.type, title, failure.detail) from None
@@ -401,8 +402,8 @@ class RunningAttempt:
 
     def with_artifacts(self, outcome: Outcome) -> Outcome:
         """Add the attempt's artifacts, and its warning or a note on ignored files, to `outcome`."""
-        if self._warning and outcome.status == "succeeded" and not outcome.source:
-            outcome = replace(outcome, source=WARNING_PREFIX + self._warning)
+        if self.warning and outcome.status == "succeeded" and not outcome.source:
+            outcome = replace(outcome, source=WARNING_PREFIX + self.warning)
         if self._files is not None and self._files.ignored and outcome.status == "succeeded" and not outcome.source:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         artifacts = None if self._files is None else self._files.artifacts
@@ -439,6 +440,18 @@ class RunningAttempt:
     def redact(self, text: str) -> str:
         """Redact secrets from a one-line message."""
         return self.redactor.message(text) if self.redactor else text
+
+    def mask_value(self, data: bytes, subject: str) -> bytes:
+        """Redact JSON that other steps or the run's caller will compute with, and warn if that changes it."""
+        redacted = self.redact_result(data)
+        if redacted != data:
+            self.warn_of_mask(subject)
+        return redacted
+
+    def warn_of_mask(self, subject: str = "the result") -> None:
+        """Warn that redaction has changed a value."""
+        self.has_masked_value = True
+        self.warn(f"{subject} {MASKED}")
 
     def redact_result(self, data: bytes) -> bytes:
         """Redact secrets from a JSON result. Raises StepFailure of type `output_schema`."""

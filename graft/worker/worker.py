@@ -221,6 +221,8 @@ class Worker:
             "inline",
         ):  # the flow would compute with the mask
             raise StepFailure("output_schema", "the result contains a secret, which cannot be stored", is_trusted=True)
+        if redacted != data:
+            attempt.warn_of_mask()
         return Outcome("succeeded", redacted, state=attempt.state, adds=attempt.adds)
 
     def _failure_outcome(self, attempt: RunningAttempt, error: BaseException) -> Outcome:

@@ -20,6 +20,7 @@ from graft.statuses import WARNING_PREFIX
 from graft.worker.assignment import CacheHit, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread
+from graft.worker.secrets import MASKED
 
 if TYPE_CHECKING:
     from graft.usercode import PythonFunction
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from graft.worker.cache.dependencies import Dependencies
 
 UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
+_MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
 
 
@@ -67,6 +69,8 @@ async def run_cached(
         attempt.files.returns_paths = function is not None and may_return_paths(function)
         await attempt.record_result(cached.value)
         source = cached.source
+        if _MASKED_MARKER in cached.dependencies:
+            source += f"; {WARNING_PREFIX}the result {MASKED}"
         if (NATIVE_UNSEEN, b"") in cached.dependencies and not _lists_files(attempt):
             source += f"; {WARNING_PREFIX}{UNSEEN_OPENS}; {LIST_FILES}"
         return Outcome("succeeded", cached.value, source=source, key_digest=cached.key_digest)
@@ -86,6 +90,8 @@ async def run_cached(
             outcome = _with_miss_reason(outcome, dependencies)
     except (OSError, Uncacheable) as error:
         return _not_cached(attempt, outcome, _describe(error) if isinstance(error, OSError) else str(error))
+    if attempt.has_masked_value:
+        outcome = replace(outcome, dependencies=(*outcome.dependencies, _MASKED_MARKER))
     return replace(outcome, cache_key=(*key.parts, *checks) if needs_checks(outcome.value or b"null") else key.parts)
 
 

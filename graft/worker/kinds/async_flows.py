@@ -359,6 +359,8 @@ async def _encode_result(attempt: RunningAttempt, host: FlowHost, report: Report
     _, scope, _ = attempt.assignment.key
     if redacted != data and (restarts or scope != 0):
         raise StepFailure("output_schema", "the result contains a secret, which cannot be stored")
+    if redacted != data:
+        attempt.warn_of_mask()
     return redacted
 
 

@@ -60,7 +60,7 @@ async def encode_added(attempt: RunningAttempt, result: NodeResult[Any]) -> byte
     if len(data) > MAX_ADDED_BYTES:
         title = f"the added nodes take {len(data)} bytes; the limit is {MAX_ADDED_BYTES}"
         raise StepFailure("too_large", title, "add fewer nodes at a time")
-    return attempt.redact_result(data)
+    return attempt.mask_value(data, "an added node")
 
 
 def _to_next_node(request: Next) -> NextNode:
