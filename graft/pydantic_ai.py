@@ -34,6 +34,7 @@ from graft.async_flows.specs import Annotation
 from graft.errors import UsageError
 from graft.usercode.context import Context
 from graft.worker.python.current_step import running_step
+from graft.worker.python.lost_changes import fields_of, warn_of_changes
 
 try:
     from pydantic_ai import Agent, AgentRunResult, ModelAPIError, ModelHTTPError, RunContext, RunUsage, messages
@@ -342,7 +343,8 @@ class _Operation(durable.BoundDurableOperation[Any, Any, Any]):
             _current_attempt().warn(_UNKNOWN_RELEASE)
         if usage is not None:
             params = replace(params, ctx=replace(params.ctx, usage=copy(usage)))
-        with _agent_step(context):
+        shared = {"ctx.deps": lambda: fields_of(params.ctx.deps)} if self._is_tool else {}
+        with _agent_step(context), warn_of_changes(shared):
             envelope = {ENVELOPE_KEY: self._operation.result_codec.dump(await self._operation.handler(params))}
         if usage is not None and params.ctx.usage != usage:  # the tool has run another agent
             envelope["usage"] = durable.JSON_CODEC.dump(RunUsage, params.ctx.usage - usage)

@@ -86,7 +86,7 @@ def _captured_values(function: object) -> dict[str, Any]:
         values = dict(zip(names, reversed(function.__defaults__ or ()), strict=False))
         values |= function.__kwdefaults__ or {}
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            if name not in _assigned(code):
+            if name not in assigned_variables(code):
                 # Reading a variable that is not bound yet raises.
                 with suppress(ValueError):
                     values[name] = cell.cell_contents
@@ -94,7 +94,7 @@ def _captured_values(function: object) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _assigned(code: CodeType) -> frozenset[str]:
+def assigned_variables(code: CodeType) -> frozenset[str]:
     """Return the `nonlocal` variables of a closure, which a replay leaves as they were."""
     return frozenset(item.argval for item in dis.get_instructions(code) if item.opname == "STORE_DEREF")
 

@@ -71,6 +71,17 @@ def copy_records(guest: object) -> Iterator[None]:
             logging.setLogRecordFactory(current.previous)
 
 
+async def log_warning(attempt: RunningAttempt) -> None:
+    """Log an attempt's first warning, if it has one. An app prints no summary of a run, which would show it."""
+    if not attempt.warning:
+        return
+    fields = {"run_id": attempt.assignment.run_id, "step": attempt.assignment.path, "title": attempt.warning}
+    message = "The step %(step)s of run %(run_id)s has a warning: %(title)s"
+    # A handler may block or fail. The warning is also in the step's log.
+    with suppress(Exception):
+        await trio.to_thread.run_sync(logger.warning, message, fields, abandon_on_cancel=True)
+
+
 async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -> None:
     """Log a failed attempt: as a warning if a retry or an async flow may handle it, and otherwise as an error."""
     assignment = attempt.assignment

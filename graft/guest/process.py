@@ -22,7 +22,7 @@ from graft.async_flows.execution import Execution
 from graft.errors import UsageError
 from graft.guest.calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
 from graft.guest.invocation import AroundStep, Invocation
-from graft.guest.logs import log_failure
+from graft.guest.logs import log_failure, log_warning
 from graft.guest.refusals import check_node
 from graft.guest.targets import APP_MODULE, Targets
 from graft.ids import KeyParts
@@ -144,6 +144,7 @@ class GuestProcess:
         return (("release", hashlib.sha256(f"{self._guest.app}/{self._guest.release}".encode()).digest()),)
 
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
+        await log_warning(attempt)
         await log_failure(attempt, outcome, self._guest.release)
 
     async def _run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from graft.async_flows import current as current_flow
 from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.worker.python.current_step import current
+from graft.worker.python.lost_changes import captured_variables, warn_of_changes
 
 _OWN_VARIABLES: Final = (current_flow.running, current)
 
@@ -22,10 +23,11 @@ def closure_function(target: str, function: Callable[..., Any], context: context
 
     async def call(ctx: Context) -> Any:
         arguments = _enter(function, context, ctx)
-        if inspect.iscoroutinefunction(function):
-            return await function(**arguments)
-        result = await asyncio.to_thread(function, **arguments)
-        return await result if inspect.isawaitable(result) else result
+        with warn_of_changes(captured_variables(function)):
+            if inspect.iscoroutinefunction(function):
+                return await function(**arguments)
+            result = await asyncio.to_thread(function, **arguments)
+            return await result if inspect.isawaitable(result) else result
 
     return inspect_function(target, call)
 
@@ -35,8 +37,14 @@ def plain_closure_function(target: str, function: Callable[..., Any], context: c
     if inspect.iscoroutinefunction(function):
         return closure_function(target, function, context)
 
+    async def finish(result: Awaitable[Any]) -> Any:
+        with warn_of_changes(captured_variables(function)):
+            return await result
+
     def call(ctx: Context) -> Any:
-        return function(**_enter(function, context, ctx))
+        with warn_of_changes(captured_variables(function)):
+            result = function(**_enter(function, context, ctx))
+        return finish(result) if inspect.isawaitable(result) else result
 
     return inspect_function(target, call)
 
