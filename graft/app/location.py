@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from attrs import Factory, evolve, frozen
+from attrs import Factory, evolve, field, frozen
 
 from graft.app.current_namespace import NAMESPACE_VARIABLE, current_namespace
 from graft.errors import UsageError
@@ -44,6 +43,7 @@ class Location:
     """A data directory, or the addresses and credentials of a cluster.
 
     Attributes:
+        tls_key: A path or PEM text, like `tls_ca` and `tls_cert`.
         inherited: The options that came from environment variables, which `flags` need not repeat.
         accepts_environment: True if a run may continue in an environment that differs from its original one.
         is_temporary: True for the private directory of `App.testing`, which exists only inside that block.
@@ -51,9 +51,9 @@ class Location:
 
     data: str = DEFAULT_DATA_DIRECTORY
     servers: tuple[str, ...] = ()
-    tls_ca: str | None = None
-    tls_cert: str | None = None
-    tls_key: str | None = None
+    tls_ca: str | None = field(default=None, repr=False)
+    tls_cert: str | None = field(default=None, repr=False)
+    tls_key: str | None = field(default=None, repr=False)
     no_tls: bool = False
     inherited: frozenset[str] = frozenset()
     accepts_environment: bool = False
@@ -77,9 +77,12 @@ class Location:
     def _address_flags(self) -> str:
         if not self.servers:
             return "" if self.data == DEFAULT_DATA_DIRECTORY else f" --data {shlex.quote(self.data)}"
-        options = [("server", ",".join(self.servers)), ("tls_ca", self.tls_ca)]
-        options += [("tls_cert", self.tls_cert), ("tls_key", self.tls_key)]
-        explicit = [(name.replace("_", "-"), value) for name, value in options if value and name not in self.inherited]
+        from graft.platform.pem import pem_source
+
+        credentials = {"tls_ca": self.tls_ca, "tls_cert": self.tls_cert, "tls_key": self.tls_key}
+        options = [("server", ",".join(self.servers))]
+        options += [(name, str(pem_source(value))) for name, value in credentials.items() if value]
+        explicit = [(name.replace("_", "-"), value) for name, value in options if name not in self.inherited]
         flags = "".join(f" --{flag} {shlex.quote(value)}" for flag, value in explicit)
         return flags + (" --no-tls" if self.no_tls else "")
 
@@ -98,7 +101,7 @@ class Location:
         from graft.client.addresses import is_local, parse_addresses
 
         remote = [address for address in parse_addresses(self.servers) if not is_local(address)]
-        files = [Path(file) for file in (self.tls_cert, self.tls_key, self.tls_ca) if file]
+        files = [file for file in (self.tls_cert, self.tls_key, self.tls_ca) if file]
         if self.no_tls or not (files or remote):
             return None
         if not files:

@@ -26,7 +26,9 @@ class EncryptionSettings:
     vault_mount: str = setting("transit", "The path of the transit secrets engine.", check=_is_vault_path)
     vault_token: SecretText = setting(SecretText(), "The Vault token.")  # noqa: RUF009 - returns an attrs field
     vault_token_file: str = setting("", "A file with the Vault token. It is read for each request.")
-    vault_ca_file: str = setting("", "PEM file of the CA that signs Vault's certificate. Defaults to the system's.")
+    vault_ca_file: str = setting(
+        "", "PEM file or text of the CA that signs Vault's certificate. Defaults to the system's."
+    )
 
     @property
     def is_enabled(self) -> bool:

@@ -28,7 +28,9 @@ class OidcSettings:
     issuer: str = setting("", "The provider's issuer URL. Single sign-on is disabled if empty.", check=is_provider_url)
     client_id: str = setting("", "The client id that is registered with the provider.")
     client_secret: SecretText = setting(SecretText(), "The client secret. Leave it empty for a public client.")  # noqa: RUF009 - returns an attrs field
-    ca_file: str = setting("", "PEM file of the CA that signs the provider's certificate. Defaults to the system's.")
+    ca_file: str = setting(
+        "", "PEM file or text of the CA that signs the provider's certificate. Defaults to the system's."
+    )
     scopes: tuple[str, ...] = setting(
         DEFAULT_SCOPES,
         "The scopes to request besides `openid`. If unset, `groups` is sent only if the provider lists or needs it.",

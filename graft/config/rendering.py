@@ -1,6 +1,6 @@
 """Rendering of settings as loadable TOML or JSON.
 
-`SecretText` values and values from references (`env:NAME`, `file:PATH`) are masked.
+`SecretText` values, PEM text and values from references (`env:NAME`, `file:PATH`) are masked.
 """
 
 from __future__ import annotations

@@ -155,7 +155,7 @@ class KubernetesSettings:
     port_name: str = setting("", "The name of the Service port to use. Defaults to the first port.")
     api_server: str = setting("", "URL of the API server. Defaults to KUBERNETES_SERVICE_HOST and _PORT.")
     token_file: str = setting("", "Bearer token file, reread for every request. Defaults to the service account's.")
-    ca_file: str = setting("", "CA file for the API server. Defaults to the service account's.")
+    ca_file: str = setting("", "PEM file or text of the API server's CA. Defaults to the service account's.")
     watch_timeout: Seconds = setting(
         Seconds(300), "Duration of a watch request before it is renewed.", check=between(1, 3600, "s")
     )
@@ -518,9 +518,9 @@ class EngineSettings:
 class SecuritySettings:
     """TLS and encryption settings. Changed certificate files are reloaded within a second."""
 
-    ca_file: str = setting("", "PEM file of the CA that signs member and client certificates.")
-    cert_file: str = setting("", "PEM file of this member's certificate, with the chain.")
-    key_file: str = setting("", "PEM file of this member's private key.")
+    ca_file: str = setting("", "PEM file or text of the CA that signs member and client certificates.")
+    cert_file: str = setting("", "PEM file or text of this member's certificate, with the chain.")
+    key_file: str = setting("", "PEM file or text of this member's private key.")
     key_password: SecretText = setting(SecretText(), "The password of the key file.")
     secrets_key: SecretText = setting(
         SecretText(),
@@ -598,8 +598,8 @@ class WebSettings:
         "The URL that users open, such as https://graft.example.org. Defaults to the listen address.",
         check=is_origin,
     )
-    cert_file: str = setting("", "PEM file of the HTTPS certificate, with the chain. Reloaded when it changes.")
-    key_file: str = setting("", "PEM file of the HTTPS certificate's private key.")
+    cert_file: str = setting("", "PEM file or text of the HTTPS certificate, with the chain. Reloaded when it changes.")
+    key_file: str = setting("", "PEM file or text of the HTTPS certificate's private key.")
     plaintext: bool = setting(False, "Allow plain HTTP on any interface, for use behind a proxy that terminates TLS.")
     allowed_hosts: tuple[str, ...] = setting(
         (),

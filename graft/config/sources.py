@@ -7,7 +7,7 @@
     flag     command-line values, by key           --listen-port
 
 In any source, a string `env:NAME` or `file:PATH` is replaced by the value it refers to, which is treated as secret. A
-relative PATH is resolved against the configuration file's directory.
+relative PATH is resolved against the configuration file's directory. PEM text is secret too.
 
 An environment variable is a setting only if it contains a double underscore or names a top-level key. Others are
 ignored, because Kubernetes sets variables such as `GRAFT_SERVICE_HOST` for a Service named `graft`.
@@ -26,11 +26,14 @@ from graft.config.problems import ConfigProblem
 from graft.config.syntax import FORMATS, MAX_BYTES, SUFFIXES, ConfigSyntaxError, parse
 from graft.errors import Unreachable
 from graft.platform import files
+from graft.platform.pem import KEY_LABEL, is_pem_text
 
 PREFIX = "GRAFT_"
 DATA = "GRAFT_DATA"  # shorthand for GRAFT_STORAGE__DIRECTORY
 CONFIG = "GRAFT_CONFIG"
 URL_TIMEOUT_SECONDS = 10.0
+TLS_SUFFIXES = ("ca_file", "cert_file", "key_file", "tls_cert", "tls_key")
+UNRESOLVED_SECRET = "there is no such variable or file; give PEM text without `env:` or `file:`"
 MEDIA_TYPES = {"application/json": "json", "application/yaml": "yaml", "application/toml": "toml", "text/yaml": "yaml"}
 
 Keys = tuple[str, ...]
@@ -95,7 +98,11 @@ def read_file(name: str, environ: Mapping[str, str] | None, *, under: Keys = ())
 
     values = [(keys, value) for keys, value in _flatten(parsed.tree) if keys[: len(under)] == under[: len(keys)]]
     entries = [SourceValue(keys, value, origin(keys)) for keys, value in values]
-    return SourceContents(tuple(entries)) if environ is None else _resolve_references(entries, base, environ)
+    return (
+        SourceContents(tuple(map(_hide_pem_text, entries)))
+        if environ is None
+        else _resolve_references(entries, base, environ)
+    )
 
 
 def read_environment(environ: Mapping[str, str], top: tuple[str, ...]) -> SourceContents:
@@ -149,17 +156,25 @@ def _flatten(tree: Any, keys: Keys = ()) -> Iterator[tuple[Keys, Any]]:
 def _resolve_references(entries: list[SourceValue], base: Path, environ: Mapping[str, str]) -> SourceContents:
     """Replace `env:` and `file:` references with their values."""
     resolved, problems = [], []
-    for entry in entries:
+    for entry in map(_hide_pem_text, entries):
         if isinstance(entry.value, str) and entry.value.startswith(("env:", "file:")):
             try:
                 value = _dereference(entry.value, base, environ)
             except LookupError as error:
-                problems.append(ConfigProblem(str(entry.origin), ".".join(entry.keys), str(error.args[0])))
+                message = UNRESOLVED_SECRET if entry.origin.secret else str(error.args[0])
+                problems.append(ConfigProblem(str(entry.origin), ".".join(entry.keys), message))
                 continue
             file = str(base / entry.value.removeprefix("file:")) if entry.value.startswith("file:") else ""
             entry = evolve(entry, value=value, origin=evolve(entry.origin, secret=True, secret_file=file))
         resolved.append(entry)
     return SourceContents(tuple(resolved), tuple(problems))
+
+
+def _hide_pem_text(entry: SourceValue) -> SourceValue:
+    """Mark the text in a TLS setting as secret, and a private key in any setting."""
+    value = entry.value
+    is_text = isinstance(value, str) and ".".join(entry.keys).endswith(TLS_SUFFIXES) and is_pem_text(value)
+    return evolve(entry, origin=evolve(entry.origin, secret=True)) if is_text or KEY_LABEL in str(value) else entry
 
 
 def _dereference(reference: str, base: Path, environ: Mapping[str, str]) -> str:

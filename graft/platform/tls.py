@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import ssl
-from pathlib import Path
+
+from graft.platform.pem import PemSource, pem_file, pem_source
 
 
-def create_tls_context(*, ca_file: Path | str | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
+def create_tls_context(*, ca_file: PemSource | str | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
     """Return a context that trusts the given CA, or else the system's CAs. Raises OSError."""
-    return accept_private_cas(ssl.create_default_context(cafile=ca_file or None, cadata=ca_pem))
+    if not ca_file:
+        return accept_private_cas(ssl.create_default_context(cadata=ca_pem))
+    with pem_file(pem_source(ca_file)) as file:
+        return accept_private_cas(ssl.create_default_context(cafile=file, cadata=ca_pem))
+
+
+def load_identity(context: ssl.SSLContext, certificate: PemSource, key: PemSource, password: str = "") -> None:
+    """Load a certificate and its key, without ever prompting for a password. Raises OSError."""
+    with pem_file(certificate) as certificate_file, pem_file(key) as key_file:
+        context.load_cert_chain(certificate_file, key_file, password)
 
 
 def accept_private_cas(context: ssl.SSLContext) -> ssl.SSLContext:

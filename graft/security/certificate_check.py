@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import ssl
-from pathlib import Path
 from typing import Final
 
 from graft.errors import Denied, GraftError, UsageError
-from graft.platform.files import read_file
+from graft.platform.pem import PemSource, read_pem
 from graft.security.identity import Identity, identify
 from graft.security.tls import TlsFiles
 
@@ -41,10 +40,10 @@ def check_certificate(files: TlsFiles, cluster: str, member: str) -> None:
     _check_names(files.certificate, _identity(files.certificate, certificate), cluster, member)
 
 
-def check_readable(path: Path) -> None:
+def check_readable(path: PemSource) -> None:
     """Raise UsageError if `path` cannot be read."""
     try:
-        read_file(path)
+        read_pem(path)
     except OSError as error:
         raise UsageError(f"{path}: {error.strerror or error}", hint="check the `[security]` settings") from error
 
@@ -69,14 +68,14 @@ def _peer_certificate(files: TlsFiles) -> ssl._PeerCertRetDictType:
     return certificate
 
 
-def _identity(path: Path, certificate: ssl._PeerCertRetDictType) -> Identity:
+def _identity(path: PemSource, certificate: ssl._PeerCertRetDictType) -> Identity:
     try:
         return identify(certificate, "")
     except Denied as error:
         raise UsageError(f"{path}: {error.message}", hint="a member needs graft://CLUSTER/member/NAME") from error
 
 
-def _check_names(path: Path, identity: Identity, cluster: str, member: str) -> None:
+def _check_names(path: PemSource, identity: Identity, cluster: str, member: str) -> None:
     roles = ", ".join(sorted(identity.roles))
     uri = f"graft://{identity.cluster}/{'member' if 'member' in identity.roles else roles}/{identity.name}"
     if "member" not in identity.roles:

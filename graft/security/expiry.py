@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from graft.platform.files import read_file
+from graft.platform.pem import PemSource, read_pem
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -20,12 +19,12 @@ WARNING_FRACTION: Final = 1 / 6  # of the validity period: 15 of 90 days
 LONGEST_WARNING: Final = timedelta(days=30)
 
 
-def expires_at(file: Path, *, authority: Path | None = None) -> datetime | None:
+def expires_at(file: PemSource, *, authority: PemSource | None = None) -> datetime | None:
     """Return the earliest expiry in the chain of `file`; None while it is unreadable, as when it is being replaced."""
     return min(map(_expiry, _chain(file, authority)), default=None)
 
 
-def expiry_warning(file: Path, now: datetime | None = None, *, authority: Path | None = None) -> str:
+def expiry_warning(file: PemSource, now: datetime | None = None, *, authority: PemSource | None = None) -> str:
     """Return a warning for the operator if a certificate of the chain expires soon, or else ""."""
     chain = _chain(file, authority)
     for certificate in sorted(chain, key=_expiry):
@@ -35,7 +34,7 @@ def expiry_warning(file: Path, now: datetime | None = None, *, authority: Path |
     return ""
 
 
-def _chain(file: Path, authority: Path | None) -> dict[Certificate, str]:
+def _chain(file: PemSource, authority: PemSource | None) -> dict[Certificate, str]:
     """Return the leaf and its issuers with their descriptions, without unrelated or superseded authorities."""
     presented = _read(file)
     if not presented:
@@ -64,10 +63,10 @@ def _expiry(certificate: Certificate) -> datetime:
     return certificate.not_valid_after_utc
 
 
-def _read(file: Path) -> list[Certificate]:
+def _read(file: PemSource) -> list[Certificate]:
     from cryptography import x509  # lazy: costs 8 MiB, and is only needed with TLS
 
     try:
-        return x509.load_pem_x509_certificates(read_file(file))
+        return x509.load_pem_x509_certificates(read_pem(file))
     except (OSError, ValueError):
         return []

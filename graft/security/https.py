@@ -12,7 +12,7 @@ from graft.security.tls import Contexts, TlsFiles
 class HttpsSecurity:
     """A server certificate that is reloaded when its files change. Raises UsageError if they are unusable."""
 
-    def __init__(self, certificate: Path, key: Path) -> None:
+    def __init__(self, certificate: Path | str, key: Path | str) -> None:
         files = TlsFiles(certificate, key, authority=certificate, minimum_version="1.2")  # the authority is unused
         self.contexts = Contexts(files, ssl.Purpose.CLIENT_AUTH, ("http/1.1",))
         try:

@@ -22,7 +22,8 @@ from typing import Any, Literal
 from attrs import define, field, frozen
 
 from graft.errors import UsageError
-from graft.platform.files import check_regular, read_file
+from graft.platform.pem import PemSource, PemText, pem_file, pem_source, read_pem
+from graft.platform.tls import load_identity
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +39,7 @@ _PEM_HEADERS = {
 
 @frozen
 class TlsFiles:
-    """PEM files and options for mutual TLS.
+    """PEM files and options for mutual TLS. Each file is given as a path, or as a string with its contents.
 
     Attributes:
         certificate: The certificate, optionally followed by its chain.
@@ -47,9 +48,9 @@ class TlsFiles:
         ciphers: An OpenSSL cipher list. Applies only to TLS 1.2.
     """
 
-    certificate: Path
-    key: Path
-    authority: Path
+    certificate: PemSource = field(converter=pem_source)
+    key: PemSource = field(converter=pem_source)
+    authority: PemSource = field(converter=pem_source)
     minimum_version: Version = "1.3"
     ciphers: str = ""
     maximum_version: Version = "1.3"
@@ -64,10 +65,9 @@ class TlsFiles:
         if self.ciphers:
             context.set_ciphers(self.ciphers)
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
-        for path in (self.certificate, self.key, self.authority):
-            check_regular(path)  # OpenSSL would block on a pipe
-        context.load_cert_chain(self.certificate, self.key, self.password)
-        context.load_verify_locations(self.authority)
+        load_identity(context, self.certificate, self.key, self.password)
+        with pem_file(self.authority) as authority:
+            context.load_verify_locations(authority)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA too
@@ -76,7 +76,7 @@ class TlsFiles:
 
     def fingerprint(self) -> tuple[tuple[int, int, int], ...]:
         """Return a value that changes whenever a file is modified or replaced. Raises OSError."""
-        stats = [os.stat(path) for path in (self.certificate, self.key, self.authority)]
+        stats = [os.stat(path) for path in _paths(self)]
         return tuple((stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats)
 
 
@@ -136,26 +136,30 @@ def _describe_error(error: OSError, files: TlsFiles) -> str:
     return f"the certificate, key and CA do not match or are corrupt ({error.reason or error})"
 
 
-def _check_pem(path: Path, expected: str) -> str | None:
+def _check_pem(path: PemSource, expected: str) -> str | None:
     """Return an error message unless `path` contains the expected kind of PEM block."""
     try:
-        data = read_file(path)
+        data = read_pem(path)
     except OSError as error:
         return f"{path}: {error.strerror or error}"
     kinds = [kind for kind, header in _PEM_HEADERS.items() if re.search(header, data)]
     if expected in kinds:
         return None
+    if isinstance(path, PemText) and not kinds:
+        return f"the value for a {expected} is neither an existing file nor PEM text with its BEGIN and END lines"
     return f"{path}: expected a {expected} in PEM, found {f'a {kinds[0]}' if kinds else 'none'}"
 
 
 def _find_unreadable(files: TlsFiles) -> Path | None:
-    return next(
-        (path for path in (files.certificate, files.key, files.authority) if not os.access(path, os.R_OK)), None
-    )
+    return next((path for path in _paths(files) if not os.access(path, os.R_OK)), None)
 
 
-def _is_encrypted(path: Path) -> bool:
-    return b"ENCRYPTED" in read_file(path)
+def _paths(files: TlsFiles) -> list[Path]:
+    return [source for source in (files.certificate, files.key, files.authority) if isinstance(source, Path)]
+
+
+def _is_encrypted(path: PemSource) -> bool:
+    return b"ENCRYPTED" in read_pem(path)
 
 
 def _format_paths(files: TlsFiles) -> str:

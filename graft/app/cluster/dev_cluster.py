@@ -152,9 +152,9 @@ def write_environment(directory: Path, plan: DevLayout, files: TlsFiles) -> Path
     """Write a shell script that exports the variables needed to connect to the cluster."""
     values = {
         "GRAFT_SERVER": ",".join(plan.addresses),
-        "GRAFT_TLS_CA": str(files.authority.absolute()),
-        "GRAFT_TLS_CERT": str(files.certificate.absolute()),
-        "GRAFT_TLS_KEY": str(files.key.absolute()),
+        "GRAFT_TLS_CA": os.path.abspath(str(files.authority)),
+        "GRAFT_TLS_CERT": os.path.abspath(str(files.certificate)),
+        "GRAFT_TLS_KEY": os.path.abspath(str(files.key)),
     }
     lines = [f"export {name}={shlex.quote(value)}\n" for name, value in values.items()]
     program = Path(sys.executable).with_name("graft")

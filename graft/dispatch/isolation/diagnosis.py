@@ -13,6 +13,7 @@ from graft import version
 from graft.config import Settings
 from graft.config.namespaces import namespace_settings
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.platform.pem import is_pem_text
 from graft.storage.directory import Layout
 from graft.worker.hosts.environment import HostUser, describe_user
 
@@ -100,8 +101,8 @@ def _check_user(settings: Settings, private_files: Sequence[str], user: HostUser
     data = Path(settings.storage.directory)
     encryption = settings.encryption
     files = (settings.security.key_file, settings.web.key_file, encryption.key_file, encryption.vault_token_file)
-    keys = [Path(file) for file in files if file]
-    if settings.security.ca_file:
+    keys = [Path(file) for file in files if file and not is_pem_text(file)]
+    if settings.security.ca_file and not is_pem_text(settings.security.ca_file):
         keys += sorted(Path(settings.security.ca_file).parent.glob("*.key"))
     for path in dict.fromkeys((*keys, *map(Path, private_files), Layout(data).data)):
         if _may_access(user, path, READ):

@@ -13,6 +13,7 @@ from attrs import frozen
 from graft.config.fields import Seconds, at_least, setting
 from graft.errors import InvalidConfig
 from graft.executors.context import ExecutorContext
+from graft.platform.pem import PemSource, PemText, pem_source
 
 
 def _check_address(address: str) -> str | None:
@@ -39,13 +40,23 @@ class Settings:
 
 
 def tls_files(settings: Settings, context: ExecutorContext) -> dict[str, str]:
-    """Return the configured files as arguments for `distributed.Security`."""
+    """Return the arguments for `distributed.Security`, which takes paths and PEM text."""
+    sources = _tls_sources(settings, context)
+    return {name: source.text if isinstance(source, PemText) else str(source) for name, source in sources.items()}
+
+
+def _tls_sources(settings: Settings, context: ExecutorContext) -> dict[str, PemSource]:
+    def locate(value: str) -> PemSource:
+        source = pem_source(value)
+        path = context.base / os.path.expanduser(value)
+        return source if isinstance(source, PemText) and not os.path.lexists(path) else path
+
     files = {
         "tls_ca_file": settings.tls_ca_file,
         "tls_client_cert": settings.tls_cert,
         "tls_client_key": settings.tls_key,
     }
-    return {name: str(context.base / os.path.expanduser(file)) for name, file in files.items() if file}
+    return {name: locate(file) for name, file in files.items() if file}
 
 
 def check(settings: Settings, context: ExecutorContext) -> None:
@@ -56,8 +67,8 @@ def check(settings: Settings, context: ExecutorContext) -> None:
     if settings.address and (settings.threads or settings.resources):
         hint = "remove them, and start the workers with --nthreads and --resources"
         raise InvalidConfig(f"{where}: `threads` and `resources` apply only to a local cluster", hint=hint)
-    if files := tls_files(settings, context):
-        from graft.platform.tls import create_tls_context
+    if files := _tls_sources(settings, context):
+        from graft.platform.tls import create_tls_context, load_identity
 
         if not (settings.tls_ca_file and settings.tls_cert and settings.scheduler_address.startswith("tls://")):
             raise InvalidConfig(
@@ -65,7 +76,10 @@ def check(settings: Settings, context: ExecutorContext) -> None:
             )
         try:
             tls = create_tls_context(ca_file=files["tls_ca_file"])
-            tls.load_cert_chain(files["tls_client_cert"], files.get("tls_client_key"), password="")
+            certificate = files["tls_client_cert"]
+            load_identity(tls, certificate, files.get("tls_client_key", certificate))
         except (OSError, ValueError) as error:
             hint = "expected PEM files, and a key without a passphrase"
-            raise InvalidConfig(f"{where}: cannot load {', '.join(files.values())}: {error}", hint=hint) from None
+            raise InvalidConfig(
+                f"{where}: cannot load {', '.join(map(str, files.values()))}: {error}", hint=hint
+            ) from None

@@ -41,6 +41,7 @@ from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction
 from graft.plan.quantities import render_size
 from graft.platform.files import read_file
+from graft.platform.pem import is_pem_text
 from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import targets_in, task_file
 from graft.usercode.environments import ENV_FILE_VARIABLE, declarations
@@ -70,7 +71,9 @@ def credential_files(base: Path, variables: Mapping[str, str]) -> Iterator[Path]
                 settings.extend(value.items())
             elif isinstance(value, str) and (key in PATH_SETTINGS or value.startswith("file:")):
                 name = variables.get(value[4:], "") if value.startswith("env:") else value.removeprefix("file:")
-                yield file.parent / os.path.expanduser(name)
+                path = file.parent / os.path.expanduser(name)
+                if os.path.lexists(path) or not is_pem_text(name):
+                    yield path
 
 
 # File patterns

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-import tempfile
 import time
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -16,7 +15,8 @@ import trio
 from graft.executors.interface import Unavailable
 from graft.executors.kubernetes.kubeconfig import Cluster, Connection, Plugin
 from graft.platform.files import read_file
-from graft.platform.tls import create_tls_context
+from graft.platform.pem import PemText
+from graft.platform.tls import create_tls_context, load_identity
 
 PLUGIN_TIMEOUT_SECONDS = 60.0
 REREAD_INTERVAL = timedelta(minutes=1)
@@ -63,9 +63,8 @@ def create_client_context(cluster: Cluster, credentials: Credentials) -> ssl.SSL
         if cluster.insecure_skip_tls_verify:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if credentials.client_certificate_data:
-            with tempfile.NamedTemporaryFile("w") as file:  # `ssl` loads keys only from files; this one has mode 0600
-                print(credentials.client_certificate_data, credentials.client_key_data, sep="\n", file=file, flush=True)
-                context.load_cert_chain(file.name, password="")  # never prompt
+            identity = PemText(f"{credentials.client_certificate_data}\n{credentials.client_key_data}\n")
+            load_identity(context, identity, identity)
     except OSError as error:
         raise Unavailable(f"cannot load the CA or client certificate for {cluster.server}: {error}") from error
     return context

@@ -33,6 +33,7 @@ from graft.platform.kubernetes_api import (
     error_message,
     in_cluster_server,
 )
+from graft.platform.pem import PemSource, pem_source
 from graft.platform.sockets import join_host_port
 from graft.platform.tls import create_tls_context
 
@@ -59,7 +60,7 @@ class Kubernetes:
     port_name: str
     default_port: int
     token_file: Path
-    ca_file: Path
+    ca_file: PemSource
     watch_timeout_seconds: float
     transport: httpx2.AsyncBaseTransport | None = None  # for tests
 
@@ -151,7 +152,7 @@ class Kubernetes:
 
     def _client(self) -> httpx2.AsyncClient:
         verify: ssl.SSLContext | bool = True
-        if self.transport is None and self.api_server.startswith("https:") and self.ca_file.name:
+        if self.transport is None and self.api_server.startswith("https:") and self.ca_file != Path():
             try:
                 verify = create_tls_context(ca_file=self.ca_file)
             except OSError as error:
@@ -190,7 +191,7 @@ def make(
         settings.port_name,
         context.settings.transport.listen_port or MEMBER_PORT,
         Path(settings.token_file) if settings.token_file else account / "token",
-        Path(settings.ca_file) if settings.ca_file else account / "ca.crt",
+        pem_source(settings.ca_file) if settings.ca_file else account / "ca.crt",
         settings.watch_timeout,
         transport,
     )

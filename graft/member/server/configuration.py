@@ -59,9 +59,9 @@ def tls_files(settings: Settings) -> TlsFiles | None:
     if security.cert_file and not security.ca_file:
         raise UsageError("`security.ca_file` is not set", hint="a member needs a certificate, its key and the CA")
     return TlsFiles(
-        Path(security.cert_file),
-        Path(security.key_file),
-        Path(security.ca_file),
+        security.cert_file,
+        security.key_file,
+        security.ca_file,
         security.tls_min_version,  # type: ignore[arg-type]
         security.ciphers,
         security.tls_max_version,  # type: ignore[arg-type]

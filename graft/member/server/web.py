@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from pathlib import Path
 
 from attrs import frozen
 
@@ -38,7 +37,7 @@ OpenWeb = Callable[[WebHost], AbstractAsyncContextManager[str]]
 def load_https(settings: Settings) -> HttpsSecurity | None:
     """Load the web listener's certificate, if it has one. Raises UsageError."""
     web = settings.web
-    return HttpsSecurity(Path(web.cert_file), Path(web.key_file)) if web.cert_file else None
+    return HttpsSecurity(web.cert_file, web.key_file) if web.cert_file else None
 
 
 def check_web(settings: Settings, web: OpenWeb | None) -> None:

@@ -13,6 +13,7 @@ from graft.config.encryption import EncryptionSettings
 from graft.config.oidc import is_provider_url
 from graft.errors import KeyUnavailable
 from graft.platform.files import read_file
+from graft.platform.pem import pem_source
 
 TIMEOUT_SECONDS: Final = 15
 _CONTEXT: Final = b64encode(b"graft data key").decode()  # required by derived keys, and ignored by others
@@ -89,7 +90,8 @@ def _request(settings: EncryptionSettings, url: str, body: bytes | None) -> tupl
     try:
         context = create_tls_context(ca_file=settings.vault_ca_file)
     except (OSError, ValueError) as error:
-        raise _error(f"{settings.vault_ca_file} cannot be read: {error}", "check `encryption.vault_ca_file`") from None
+        problem = f"{pem_source(settings.vault_ca_file)} cannot be read: {error}"
+        raise _error(problem, "check `encryption.vault_ca_file`") from None
     try:
         response = httpx2.request(
             "GET" if body is None else "POST",

@@ -30,6 +30,7 @@ from attrs import evolve, field, frozen
 from graft.api.access import USER_PREFIX
 from graft.config.oidc import DEFAULT_SCOPES, OidcSettings, is_provider_url
 from graft.errors import Denied, UsageError
+from graft.platform.pem import pem_source
 from graft.platform.tls import create_tls_context
 from graft.web.backend import Caller
 
@@ -100,7 +101,9 @@ class OidcProvider:
         try:
             self._tls = create_tls_context(ca_file=settings.ca_file)
         except OSError as error:
-            raise UsageError(f"web.oidc.ca_file: cannot load {settings.ca_file}: {error.strerror}") from None
+            raise UsageError(
+                f"web.oidc.ca_file: cannot load {pem_source(settings.ca_file)}: {error.strerror}"
+            ) from None
         self._settings, self._transport = settings, transport
         self._cached: tuple[float, _Metadata] | None = None  # with its expiry
 
