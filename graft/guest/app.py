@@ -215,7 +215,7 @@ class App:
         )
         for flow in flows:
             check_plan(flow.plan)
-        return ReleaseOffer(self.name, self.release, flows, self.max_steps)
+        return ReleaseOffer(self.name, self.release, flows, self.max_steps, is_named=self._release is not None)
 
     # Entering
 

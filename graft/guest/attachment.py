@@ -48,6 +48,7 @@ class ReleaseOffer:
     release: str
     flows: tuple[Deploy, ...]
     max_steps: int
+    is_named: bool = True  # False if the release is a digest of the source
 
 
 class Attachment:
@@ -91,6 +92,8 @@ class Attachment:
                     session = await self._attach(nursery, state, request, is_first=True)
                     await session.registered.wait()
                 task_status.started()
+                # After an outage, the workers of all releases reconnect in any order.
+                request.may_take_over = False
                 while session is not None and not state.is_leaving:
                     await session.released.wait()
                     session = await self._reattach(nursery, state, request, session)
@@ -209,4 +212,5 @@ def _encode_offer(offer: ReleaseOffer) -> pb.AttachRequest:
         max_steps=offer.max_steps,
         hostname=socket.gethostname(),
         pid=os.getpid(),
+        may_take_over=not offer.is_named,
     )

@@ -6,6 +6,7 @@ discarded.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterable
@@ -33,6 +34,8 @@ from graft.worker.hosts import app_wire, wire
 from graft.worker.hosts.exchange import AttemptReceiver
 from graft.worker.logs.store import StepLog
 from graft.worker.worker import Worker
+
+logger = logging.getLogger("graft.app")
 
 MAX_UNSENT_LOG_BYTES: Final = 32 << 20  # while more than this is waiting to be sent, log lines are discarded
 
@@ -142,6 +145,8 @@ class Session:
         async for reply in replies:
             self._silence.reset()
             self.close_reason = reply.close_reason
+            if reply.warning:
+                logger.warning("%s", reply.warning)
             try:
                 messages = self._frames.feed(reply.frames)
             except wire.ProtocolError as error:

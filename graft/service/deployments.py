@@ -64,8 +64,14 @@ class DeploymentOperations:
             if _is_accepted(applied):
                 return int(applied.result)
 
-    async def register_release(self, app: str, release: str, flows: Sequence[Deploy], note: str) -> None:
-        """Record that a worker of a release has connected. `app` is a stored name. Raises UsageError."""
+    async def register_release(
+        self, app: str, release: str, flows: Sequence[Deploy], note: str, *, may_take_over: bool
+    ) -> str:
+        """Record that a worker of a release has connected, and return a warning for it or an empty string.
+
+        `app` is a stored name. Raises UsageError.
+        """
+        may_take_over &= self._host.driver.version >= RegisterRelease.field_versions["may_take_over"]
         plans = [self._plans.confine(flow.plan, namespace_of(app)) for flow in flows]
         if len({plan.name for plan in plans}) < len(plans):
             raise UsageError(f"two flows of the app {unqualified(app)} have the same name")
@@ -76,11 +82,12 @@ class DeploymentOperations:
             registered.append(ReleaseFlow(self._plans.hash_of(plan), *_encode_rules(flow), retention))
         while True:
             for plan, record in zip(plans, registered, strict=True):
-                await self._plans.ensure_registered(plan, record.plan, None)
-            command = RegisterRelease(app, release, tuple(registered), note, **self._host.stamp())
-            refusal = (await self._host.submitter.request(command)).refused
+                await self._plans.ensure_registered(plan, record.plan, None, keeps_pools=True)
+            command = RegisterRelease(app, release, tuple(registered), note, may_take_over, **self._host.stamp())
+            applied = await self._host.submitter.request(command)
+            refusal = applied.refused
             if refusal is None:
-                return
+                return str(applied.result or "")
             if refusal != NO_PLAN:  # otherwise a plan was garbage-collected in the meantime
                 raise UsageError(f"the app {unqualified(app)} cannot be registered: {refusal}")
 

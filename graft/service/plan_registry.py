@@ -47,12 +47,19 @@ class PlanRegistry:
             entry = self._plans.put(id(plan), (plan, data, hash_of_encoded(data)))
         return entry[1:]
 
-    async def ensure_registered(self, plan: Plan, hash: str, retention: RunRetention | None) -> None:
-        """Register a plan, unless that would change nothing."""
-        if not self._is_registered(plan, hash, retention):
-            await self.register(plan, retention)
+    async def ensure_registered(
+        self, plan: Plan, hash: str, retention: RunRetention | None, *, keeps_pools: bool = False
+    ) -> None:
+        """Register a plan, unless that would change nothing. For `keeps_pools`, see `RegisterPlan`."""
+        keeps_pools &= self._can_keep_pools
+        if not self._is_registered(plan, hash, retention, keeps_pools=keeps_pools):
+            await self.register(plan, retention, keeps_pools=keeps_pools)
 
-    def _is_registered(self, plan: Plan, hash: str, retention: RunRetention | None) -> bool:
+    @property
+    def _can_keep_pools(self) -> bool:
+        return self._host.driver.version >= RegisterPlan.field_versions["keeps_pools"]
+
+    def _is_registered(self, plan: Plan, hash: str, retention: RunRetention | None, *, keeps_pools: bool) -> bool:
         """Return whether the plan is registered, and no other version has changed its pools or retention since."""
         host = self._host
         is_known = hash in host.engine.state.plans
@@ -61,7 +68,7 @@ class PlanRegistry:
             is_known = host.view.get("plans", bytes.fromhex(hash)) is not None
         return (
             is_known
-            and self._are_pools_current(plan, hash)
+            and (keeps_pools or self._are_pools_current(plan, hash))
             and self._new_retention(plan.stored_name, retention) is None
         )
 
@@ -77,16 +84,23 @@ class PlanRegistry:
         current = KEEP_ALL if stored is None else RunRetention(stored.keep, stored.age_ms)
         return None if requested is None or requested == current else (requested.keep, requested.age_ms)
 
-    async def register(self, plan: Plan, retention: RunRetention | None) -> None:
+    async def register(self, plan: Plan, retention: RunRetention | None, *, keeps_pools: bool = False) -> None:
         change = self._new_retention(plan.stored_name, retention)
-        await self._host.submitter.request(RegisterPlan(self._encoded(plan)[0], change, **self._host.stamp()))
+        keeps_pools &= self._can_keep_pools
+        command = RegisterPlan(self._encoded(plan)[0], change, keeps_pools, **self._host.stamp())
+        await self._host.submitter.request(command)
 
     async def submit_with_plan(
-        self, plan: Plan, command: StartRun | DeployFlow | SetSchedules | UpgradeRun, retention: RunRetention | None
+        self,
+        plan: Plan,
+        command: StartRun | DeployFlow | SetSchedules | UpgradeRun,
+        retention: RunRetention | None,
+        *,
+        keeps_pools: bool = False,
     ) -> Applied:
         """Submit a command, registering its plan again if that was garbage-collected in the meantime."""
         applied = await self._host.submitter.request(command)
         if applied.refused == NO_PLAN:
-            await self.register(plan, retention)
+            await self.register(plan, retention, keeps_pools=keeps_pools)
             applied = await self._host.submitter.request(command)
         return applied

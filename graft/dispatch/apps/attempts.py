@@ -10,6 +10,7 @@ from graft.namespaces import namespace_of, qualify
 from graft.plan import ErrorRecord
 from graft.plan.apps import slot_kind
 from graft.plan.calls import is_function
+from graft.plan.hooks import flow_of
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.hosts.exchange import SentAttempt
 
@@ -20,6 +21,7 @@ class AppAttempt(SentAttempt):
     def __init__(self, assignment: Assignment, settle: Settle) -> None:
         super().__init__(assignment, settle)
         self.kind = kind_of(assignment)
+        self.flow = flow_of(assignment.flow)
         self.send_cancel: Callable[[], None] | None = None  # set once a worker has it
         self.may_start = assignment.node.effect != "once"  # or else, once its worker's claim is committed
         self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied

@@ -21,7 +21,7 @@ from graft.engine.driver.host import Host
 from graft.errors import StorageError
 from graft.ids import StepKey
 from graft.namespaces import qualify
-from graft.plan.apps import NO_WORKER, slot_kind
+from graft.plan.apps import NO_WORKER, release_key, slot_kind
 from graft.plan.calls import is_function
 from graft.statuses import FINAL, LOST_MEMBER
 from graft.storage.blobs import BlobDirectory
@@ -62,12 +62,15 @@ class WorkerPool(Protocol):
 class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     """An attached worker with `version` of the protocol. Its certificate expires at the Unix time `expires_at`."""
 
-    def __init__(self, pool: WorkerPool, worker: AttachedWorker, version: int, expires_at: float) -> None:
+    def __init__(
+        self, pool: WorkerPool, worker: AttachedWorker, flows: frozenset[str], version: int, expires_at: float
+    ) -> None:
         super().__init__(wire.FrameReader(app_wire.FROM_WORKER, wire.FRAME_MARGIN))
         self.version = version
         self._pool = pool
         self._host = pool.host
         self._worker = worker
+        self._flows = flows
         self._expires_at = expires_at
         self._app = qualify(worker.namespace, worker.app)
         self.slots = {
@@ -93,6 +96,15 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     @property
     def is_available(self) -> bool:
         return not (self._is_leaving or self.close_reason)
+
+    def missing_flows(self) -> set[str]:
+        """Return the flows that only other workers of its release have registered."""
+        release = self._host.engine.state.releases.get(release_key(self._app, self._worker.release))
+        return set() if release is None else set(release.flow_names) - self._flows
+
+    def serves(self, flow: str) -> bool:
+        """Return whether it takes the steps of a flow. If its whole release lacks that, it reports so itself."""
+        return flow in self._flows or flow not in self.missing_flows()
 
     def free_slots(self, kind: str) -> int:
         return self.slots[kind] - self._used[kind]

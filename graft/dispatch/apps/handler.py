@@ -8,6 +8,7 @@ from typing import Final, Self
 
 import trio
 
+from graft.api.deployments import Deploy
 from graft.dispatch.apps.connection import WorkerConnection
 from graft.dispatch.apps.workers import AppWorkers
 from graft.engine.driver.environment import AttachedWorker
@@ -43,7 +44,8 @@ async def attach(
         raise NotReady(reason, hint="connect to another member, or try again")
     async with audit(offer, caller):
         _check_offer(offer, workers.host.driver.version)
-        await _register(runs, offer, caller)
+        flows = [decode_deploy(flow) for flow in offer.flows]
+        warning = await _register(runs, offer, flows, caller)
 
     worker = AttachedWorker(
         namespace=caller.namespace,
@@ -57,10 +59,13 @@ async def attach(
         capacity=offer.max_steps,
         is_leaving=False,
     )
-    connection = WorkerConnection(workers, worker, offer.protocol, caller.expires_at)
+    flow_names = frozenset(flow.plan.name for flow in flows)
+    connection = WorkerConnection(workers, worker, flow_names, offer.protocol, caller.expires_at)
     # The connection outlives this call, to settle its attempts.
     workers.nursery.start_soon(connection.run, _Pieces(requests))
     try:
+        if warning:
+            yield pb.AttachReply(warning=warning)  # noqa: ASYNC119
         async for piece in connection.outbox:
             yield pb.AttachReply(frames=piece)  # noqa: ASYNC119 - the transport closes it
         yield pb.AttachReply(close_reason=connection.close_reason)  # noqa: ASYNC119
@@ -78,11 +83,14 @@ def _check_offer(offer: pb.AttachRequest, cluster_version: int) -> None:
         raise UsageError(f"`max_steps` is {offer.max_steps}, but must be between 1 and {MAX_STEPS}")
 
 
-async def _register(runs: Runs, offer: pb.AttachRequest, caller: Caller) -> None:
-    flows = [decode_deploy(flow) for flow in offer.flows]
+async def _register(runs: Runs, offer: pb.AttachRequest, flows: list[Deploy], caller: Caller) -> str:
     await runs.prepare_namespace(caller.namespace)
-    await runs.deployment_operations.register_release(
-        qualify(caller.namespace, offer.name), offer.version, flows, format_deployment_note(caller.display_name, "")
+    return await runs.deployment_operations.register_release(
+        qualify(caller.namespace, offer.name),
+        offer.version,
+        flows,
+        format_deployment_note(caller.display_name, ""),
+        may_take_over=offer.may_take_over,
     )
 
 

@@ -3,10 +3,14 @@
 The engine learns of a change in capacity only when the member's next registration is applied. Until then it may assign
 attempts for which there is no worker. Returning them at once would only bring them back, so they wait until the
 registration is up to date.
+
+The workers of one release may have imported different flows. The slots name those that none of the workers here has, so
+that the engine chooses another member for them.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
@@ -25,7 +29,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER
+from graft.plan.apps import NO_WORKER, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -33,6 +37,8 @@ from graft.worker.workspace import NO_WORKSPACE
 
 if TYPE_CHECKING:
     from graft.dispatch.apps.connection import WorkerConnection
+
+log = logging.getLogger("graft.cluster")
 
 MAX_COROUTINES: Final = 50_000  # whose workers are remembered
 RETRY_SECONDS: Final = 0.1
@@ -94,6 +100,9 @@ class AppWorkers(Stage, MemberObserver):
         for worker in self._workers:
             worker.close(f"the lease of {self.host.member} has expired")
 
+    def release_reduced(self, text: str) -> None:
+        log.warning("%s", text)
+
     # Workers
 
     def add(self, worker: WorkerConnection) -> None:
@@ -121,12 +130,19 @@ class AppWorkers(Stage, MemberObserver):
 
     def update_slots(self) -> None:
         """Offer the capacity of the workers that accept attempts."""
-        slots = Counter[str]()
+        self.host.orchestrator.app_slots = self._slots()
+        self._is_stale.set()
+
+    def _slots(self) -> tuple[tuple[str, int], ...]:
+        counts = Counter[str]()
         for worker in self._workers:
             if worker.is_available:
-                slots.update(worker.slots)
-        self.host.orchestrator.app_slots = tuple(sorted(slots.items()))
-        self._is_stale.set()
+                counts.update(worker.slots)
+        slots = list(counts.items())
+        for kind in counts:
+            missing = set.intersection(*(worker.missing_flows() for worker in self._serving(kind)))
+            slots += [missing_flow_slot(kind, flow) for flow in missing]
+        return tuple(sorted(slots))
 
     async def wait_registered(self) -> None:
         """Wait until the engine knows of the current slots."""
@@ -137,6 +153,8 @@ class AppWorkers(Stage, MemberObserver):
         host = self.host
         while True:
             await self._is_stale.wait()
+            # A worker of another member may have added flows to a release.
+            host.orchestrator.app_slots = self._slots()
             if not host.registration_is_stale and any(self._queued.values()):
                 # The engine believes that there is room. A worker may be about to make some.
                 await trio.sleep(RETRY_SECONDS)
@@ -151,7 +169,10 @@ class AppWorkers(Stage, MemberObserver):
             self._registered.set()
             self._registered = trio.Event()
             for attempt in [attempt for queue in self._queued.values() for attempt in queue]:
-                self._settle(attempt, attempt.lost(NO_WORKER, "no worker was free to start the step"))
+                # The engine counts the slots of workers that lack the flow too, so it would bring the attempt back.
+                waits_for_its_turn = 0 < len(self._capable(attempt)) < len(self._serving(attempt.kind))
+                if not waits_for_its_turn:
+                    self._settle(attempt, attempt.lost(NO_WORKER, "no worker was free to start the step"))
 
     async def claim(self, attempt: AppAttempt) -> bool:
         """Record that a worker has a `once` attempt, and return whether it may start it."""
@@ -187,7 +208,7 @@ class AppWorkers(Stage, MemberObserver):
         attempt = AppAttempt(assignment, settle)
         self._attempts[assignment.key, assignment.token] = attempt
         if assignment.trial_base is not None:  # the engine has not reserved a slot for it
-            self._send(attempt, self._choose(attempt, self._serving(attempt.kind)))
+            self._send(attempt, self._choose(attempt, self._capable(attempt) or self._serving(attempt.kind)))
             return
         self._queued.setdefault(attempt.kind, {})[attempt] = None
         self._dispatch(attempt.kind)
@@ -223,15 +244,18 @@ class AppWorkers(Stage, MemberObserver):
     def _serving(self, kind: str) -> list[WorkerConnection]:
         return [worker for worker in self._workers if worker.is_available and kind in worker.slots]
 
+    def _capable(self, attempt: AppAttempt) -> list[WorkerConnection]:
+        return [worker for worker in self._serving(attempt.kind) if worker.serves(attempt.flow)]
+
     def _dispatch(self, kind: str) -> None:
         """Send queued attempts to the workers that have free slots."""
-        while queue := self._queued.get(kind):
+        for attempt in list(self._queued.get(kind, ())):
             free = [worker for worker in self._serving(kind) if worker.free_slots(kind) > 0]
             if not free:
                 return
-            attempt = next(iter(queue))
-            self._dequeue(attempt)
-            self._send(attempt, self._choose(attempt, free))
+            if capable := [worker for worker in free if worker.serves(attempt.flow)]:
+                self._dequeue(attempt)
+                self._send(attempt, self._choose(attempt, capable))
 
     def _choose(self, attempt: AppAttempt, workers: Sequence[WorkerConnection]) -> WorkerConnection:
         """Return the worker that has the attempt's coroutine, or else the least busy one."""

@@ -875,7 +875,7 @@ class RemoveDeploymentRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class AttachRequest(_message.Message):
-    __slots__ = ("frames", "protocol", "name", "version", "flows", "max_steps", "hostname", "pid")
+    __slots__ = ("frames", "protocol", "name", "version", "flows", "max_steps", "hostname", "pid", "may_take_over")
     FRAMES_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -884,6 +884,7 @@ class AttachRequest(_message.Message):
     MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
     HOSTNAME_FIELD_NUMBER: _ClassVar[int]
     PID_FIELD_NUMBER: _ClassVar[int]
+    MAY_TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
     frames: bytes
     protocol: int
     name: str
@@ -892,15 +893,18 @@ class AttachRequest(_message.Message):
     max_steps: int
     hostname: str
     pid: int
-    def __init__(self, frames: _Optional[bytes] = ..., protocol: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., flows: _Optional[_Iterable[_Union[DeployRequest, _Mapping]]] = ..., max_steps: _Optional[int] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ...) -> None: ...
+    may_take_over: bool
+    def __init__(self, frames: _Optional[bytes] = ..., protocol: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., flows: _Optional[_Iterable[_Union[DeployRequest, _Mapping]]] = ..., max_steps: _Optional[int] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., may_take_over: bool = ...) -> None: ...
 
 class AttachReply(_message.Message):
-    __slots__ = ("frames", "close_reason")
+    __slots__ = ("frames", "close_reason", "warning")
     FRAMES_FIELD_NUMBER: _ClassVar[int]
     CLOSE_REASON_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     frames: bytes
     close_reason: str
-    def __init__(self, frames: _Optional[bytes] = ..., close_reason: _Optional[str] = ...) -> None: ...
+    warning: str
+    def __init__(self, frames: _Optional[bytes] = ..., close_reason: _Optional[str] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class TokensRequest(_message.Message):
     __slots__ = ("read",)
