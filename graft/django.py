@@ -10,10 +10,11 @@ The async ORM sends its queries to a thread of asgiref. Like Django's ASGI handl
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -22,14 +23,25 @@ from graft.usercode import Context
 
 try:
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
+    from django.conf import settings
     from django.db import connections
     from django.db.backends.base.base import BaseDatabaseWrapper
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("graft.django needs Django: pip install django", name=error.name) from error
 
+if TYPE_CHECKING:
+    from graft.guest.attachment import ReleaseOffer
+
 __all__ = ["App"]
 
 TURN_POLL_SECONDS: Final = 0.005  # threads and event loops share the lock, so a loop cannot block on it
+DEFAULT_POOL_SIZE: Final = 4  # psycopg's `min_size`, which is also the default of `max_size`
+SMALL_POOL: Final = (
+    "The pool of the database %r has %d connections, but the app %s runs up to %d steps, and each keeps its connection "
+    "until it ends. Steps and requests may time out: raise the pool's `max_size`, or lower the app's `max_steps`."
+)
+
+logger = logging.getLogger("graft.app")
 
 
 class App(guest.App):
@@ -70,6 +82,13 @@ class App(guest.App):
                 yield
             finally:
                 await sync_to_async(_release_connections)(shared)  # noqa: ASYNC102  asyncio cancels only once
+
+    def offer(self) -> ReleaseOffer:
+        """Describe this release like any app, and warn about the connection pools that its steps can exhaust."""
+        for alias, size in _pool_sizes():
+            if size < self.max_steps:
+                logger.warning(SMALL_POOL, alias, size, self.name, self.max_steps)
+        return super().offer()
 
     def testing(self) -> guest.AppTest:
         """Enter the app on a private, temporary engine, with the databases of the current Django test."""
@@ -181,6 +200,17 @@ class _DjangoTest(guest.AppTest):
         finally:
             self._app._test = _TestConnections(())
             test.stop_sharing()
+
+
+def _pool_sizes() -> Iterator[tuple[str, int]]:
+    """Yield the alias and the maximum size of each PostgreSQL pool, without creating it."""
+    if not settings.configured:
+        return
+    for alias, database in settings.DATABASES.items():
+        pool = database.get("OPTIONS", {}).get("pool")
+        if pool and connections[alias].vendor == "postgresql":
+            options = pool if isinstance(pool, dict) else {}
+            yield alias, options.get("max_size") or options.get("min_size", DEFAULT_POOL_SIZE)
 
 
 def _adopt_connections(shared: Sequence[BaseDatabaseWrapper]) -> None:

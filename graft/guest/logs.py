@@ -30,9 +30,12 @@ from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import TIMED_OUT
 from graft.worker.logs.redaction import Redactor
 from graft.worker.logs.tracebacks import user_traceback
-from graft.worker.python.current_step import running_step
+from graft.worker.python.current_step import StepRun, running_step
+from graft.worker.python.sentry_scopes import adopt_scope, isolation_scope
 
 logger = logging.getLogger("graft.app")
+
+MAX_FAILED_SCOPES: Final = 256
 
 _FORMATTER: Final = logging.Formatter(logging.BASIC_FORMAT)
 
@@ -80,6 +83,32 @@ async def log_warning(attempt: RunningAttempt) -> None:
     # A handler may block or fail. The warning is also in the step's log.
     with suppress(Exception):
         await trio.to_thread.run_sync(logger.warning, message, fields, abandon_on_cancel=True)
+
+
+class FailedScopes:
+    """The Sentry scopes of the steps that have recently failed on one worker.
+
+    A task's exception is reported only once its flow has let it pass, which is in another attempt. The report should
+    still have the task's user and breadcrumbs.
+    """
+
+    def __init__(self) -> None:
+        self._scopes: dict[tuple[StepRun, str], object] = {}  # by the run and the step's path, the oldest first
+
+    def pass_on(self, attempt: RunningAttempt, outcome: Outcome) -> None:
+        """Keep the scope of a failed step, or give a failed flow that of the step whose exception it has raised."""
+        if outcome.error is None or (scope := isolation_scope()) is None:
+            return
+        assignment = attempt.assignment
+        run = StepRun.of(assignment)
+        if not is_function(assignment.node):
+            self._scopes[run, assignment.path] = scope
+            if len(self._scopes) > MAX_FAILED_SCOPES:
+                del self._scopes[next(iter(self._scopes))]
+            return
+        origin = None if attempt.exception is None else origin_of(attempt.exception)
+        if origin is not None and origin.error is not None and (run, origin.error.node) in self._scopes:
+            adopt_scope(self._scopes.pop((run, origin.error.node)))
 
 
 async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
 import logging
 import os
+import select
 import tempfile
 import threading
 from collections.abc import Callable, Mapping
@@ -22,7 +23,8 @@ import trio
 from attrs import evolve
 
 from graft.app.location import Location, LocationArguments
-from graft.errors import GraftError
+from graft.errors import GraftError, UsageError
+from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 
 if TYPE_CHECKING:
@@ -66,6 +68,11 @@ class WorkerThread:
     """A worker of an app, which starts at once. It is restarted if it fails after it has first attached."""
 
     def __init__(self, app: Declarations, location: Location, loop: Loop) -> None:
+        if not (hasattr(select, "epoll") or hasattr(select, "kqueue")):  # Trio needs one, and patching removes both.
+            raise UsageError(
+                f"the app {app.name} cannot be entered in a process that gevent or eventlet has patched",
+                hint="run its steps in an unpatched `graft worker MODULE:APP`; starting runs needs no entering",
+            )
         self.loop = loop
         self._app = app
         self._location = location
@@ -170,7 +177,13 @@ class WorkerThread:
                 nursery.start_soon(self._drain_when_stopped, attachment, nursery.cancel_scope)
                 await nursery.start(attachment.run, worker)
                 if not self._started.done():
+                    self._warn_about_storage()
                     self._started.set_result(None)
+
+    def _warn_about_storage(self) -> None:
+        """Repeat the warning of the daemon that has opened the store, since only its own log has that."""
+        if not self._location.is_remote and (warning := network_storage_warning(self._location.data)):
+            logger.warning(warning)
 
     async def _drain_when_stopped(self, attachment: Attachment, serving: trio.CancelScope) -> None:
         await self._wait_for(lambda: self._drain_seconds is not None)

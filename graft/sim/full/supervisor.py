@@ -48,7 +48,8 @@ NO_MEMORY_ACCESS: Final = (
 )
 SECOND_LISTENER: Final = (
     "another sandbox or the container runtime already supervises this process with seccomp, and Linux allows only one "
-    "(EBUSY); run it outside that sandbox, or on Linux 7.1 or later without [sim.services]"
+    "(EBUSY); run it outside that sandbox, or on Linux 7.1 or later without [sim.services]; "
+    "on WSL, switch from mirrored networking to `networkingMode=nat` in .wslconfig"
 )
 
 Servers = Callable[[Path], AbstractContextManager[object]]

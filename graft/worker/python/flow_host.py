@@ -34,6 +34,7 @@ from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.python import import_context
 from graft.worker.python.current_step import PythonStep, current
 from graft.worker.python.flow_thread import FlowThread
+from graft.worker.python.sentry_scopes import isolate_scopes
 from graft.worker.python.typed_values import encode_argument, make_decoder
 from graft.worker.results import StoredValue, encode_result
 from graft.worker.spilled_inputs import InputLoader
@@ -96,6 +97,7 @@ class FlowHost(Services):
         context = Context()
         context.run(current.set, self.step)
         context.run(import_context.enter, attempt.assignment.base)
+        context.run(isolate_scopes, attempt.assignment)
         self.execution = Execution(self._flow, page, self, context)
 
     @property

@@ -211,6 +211,7 @@ def test_under_another_listener_only_landlock_confines(abi, status):
         (machine.home / "app.py").write_text(TRIVIAL)
         code, _, errors = machine.python("-c", launcher, "sim", "app.py", *ONE_RUN)
     assert (code, "EBUSY" in errors) == (status, bool(status)), errors
+    assert ("networkingMode=nat" in errors) == bool(status)
 
 
 @pytest.mark.release
