@@ -461,18 +461,18 @@ async def with_detached(
         if child is not None and (status := child.poll()) is not None:
             child, failures = None, failures + bool(status)
             if failures == DAEMON_ATTEMPTS:
-                reason = _read_log(data) or (f"it was killed by {signal_name(-status)}" if status < 0 else None)
+                reason = read_daemon_log(data) or (f"it was killed by {signal_name(-status)}" if status < 0 else None)
                 raise GraftError(f"could not start a background process for {data}", hint=reason)
         if not has_owner(location.data):
             free_at = trio.current_time()
-            child = child or _spawn(data, "worker" if for_app else "schedule add" if for_schedules else "run")
+            child = child or spawn_daemon(data, "worker" if for_app else "schedule add" if for_schedules else "run")
         if not has_notified and trio.current_time() > started_at + OWNER_NOTICE_SECONDS:
             has_notified = True
             notify(f"waiting for the background process of {data}")
         await trio.sleep(RETRY_SECONDS)
 
 
-def _spawn(data: Path, command: str) -> subprocess.Popen[bytes] | None:
+def spawn_daemon(data: Path, command: str) -> subprocess.Popen[bytes] | None:
     """Spawn a daemon, or return None if another is starting. The daemon holds the lock until it is listening."""
     with _open_log(data) as lock, _open_log(data) as log:
         try:
@@ -506,7 +506,7 @@ def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def _read_log(data: Path) -> str | None:
+def read_daemon_log(data: Path) -> str | None:
     try:
         return (data / LOG).read_text(errors="replace").strip() or None
     except OSError:

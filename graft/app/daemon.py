@@ -20,6 +20,7 @@ from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner,
 from graft.app.installation import has_installation_changed
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
+from graft.app.succession import SUCCESSOR, retire_older_daemon
 from graft.errors import GraftError, StoreHeld
 from graft.member.embedded.socket import SOCKET_NAME
 from graft.namespaces import DEFAULT_NAMESPACE
@@ -35,15 +36,17 @@ def _log(text: str) -> None:
         print(text, file=sys.stderr, flush=True)
 
 
-async def _serve(data: Path, lock: int, interrupts: Interrupts, *, for_schedules: bool) -> int:
+async def _serve(data: Path, lock: int, interrupts: Interrupts, command: str) -> int:
     """Own `data` until there have been no runs, callers, workers or active schedules for `IDLE_SECONDS`."""
+    if command == SUCCESSOR:
+        await retire_older_daemon(data)
     environment = CallerEnvironment.capture()
     location = Location(os.fspath(data), namespace=DEFAULT_NAMESPACE)
     async with (
         open_as_owner(data, environment, _log) as (engine, calls),
         open_owner_service(engine, location, environment, _log),
     ):
-        if for_schedules and engine.environments is not None:
+        if command == "schedule add" and engine.environments is not None:
             engine.environments.server_environment = environment
         if not (data / SOCKET_NAME).is_socket():  # some file systems do not support sockets
             raise GraftError("the background process cannot run without a socket in the data directory")
@@ -62,23 +65,22 @@ async def _serve(data: Path, lock: int, interrupts: Interrupts, *, for_schedules
 
 
 def _is_obsolete(data: Path) -> bool:
-    """Return whether the directory or this installation of Graft was deleted or replaced."""
+    """Return whether the directory or this installation of Graft was deleted or replaced, or a successor waits."""
     owner = read_lock_owner(data / LOCK)
     return owner is None or owner.pid != os.getpid() or has_installation_changed()
 
 
 def main() -> int:
     data, lock, command = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+    is_for_app = command in ("worker", SUCCESSOR)
     # These are recorded in the lock file, where other processes read them.
-    sys.argv[:] = ["graft", "daemon" if command == "worker" else f"{command} --detach"]
-    if command == "worker":
+    sys.argv[:] = ["graft", "daemon" if is_for_app else f"{command} --detach"]
+    if is_for_app:
         os.chdir(data)  # The next release may delete the app's directory.
     os.set_inheritable(lock, False)
     try:
         with Interrupts() as interrupts:
-            return run_in_loop(
-                lambda: _serve(data, lock, interrupts, for_schedules=command == "schedule add"), interrupts
-            )
+            return run_in_loop(lambda: _serve(data, lock, interrupts, command), interrupts)
     except KeyboardInterrupt:
         _log("interrupted")
         return exit_codes.INTERRUPTED

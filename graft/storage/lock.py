@@ -30,6 +30,8 @@ COMMAND_LENGTH = 120
 SCHEDULER_MARK = "[scheduler]"  # see `mark_scheduler`
 ORPHAN_TIMEOUT_SECONDS = 2.0
 
+_reserved: dict[Path, int] = {}  # the descriptors that `reserve_lock` has locked
+
 
 @frozen
 class LockOwner:
@@ -81,7 +83,7 @@ class DirectoryLock:
     @staticmethod
     def acquire(path: Path, command: str | None = None) -> DirectoryLock:
         """Acquire the lock. Raises StoreHeld if it is in use, or OSError if the file is not writable."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = _reserved.pop(path) if path in _reserved else _open(path)
         try:
             _flock(descriptor, path)
             lock = DirectoryLock(descriptor, LockOwner.of_this_process(command), _read(descriptor))
@@ -111,12 +113,23 @@ class DirectoryLock:
 @contextmanager
 def lock_anonymously(path: Path) -> Iterator[None]:
     """Hold the lock without writing to its file, which records how and when the last owner stopped."""
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    descriptor = _open(path)
     try:
         _flock(descriptor, path)
         yield
     finally:
         os.close(descriptor)
+
+
+def reserve_lock(path: Path) -> None:
+    """Block until the lock is free, and hold it for the next `DirectoryLock.acquire` in this process."""
+    descriptor = _open(path)
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+    _reserved[path] = descriptor
+
+
+def _open(path: Path) -> int:
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
 def keep_alive(path: Path) -> None:
@@ -140,9 +153,22 @@ def mark_scheduler(path: Path) -> None:
     """
     owner = read_lock_owner(path)
     if owner is not None:
-        marked = evolve(owner, command=f"{owner.command} {SCHEDULER_MARK}")
-        with suppress(OSError), open(path, "r+b", buffering=0) as file:
-            file.write(msgspec.json.encode(asdict(marked)) + b"\n")
+        _overwrite(path, evolve(owner, command=f"{owner.command} {SCHEDULER_MARK}"))
+
+
+def disown(path: Path, owner: LockOwner) -> None:
+    """Remove an owner's identity from the lock file, which asks a daemon to retire (`graft.app.succession`).
+
+    It keeps the lock. Other processes treat it like an owner on another host, so they probe that instead of its PID.
+    """
+    if read_lock_owner(path) == owner:
+        _overwrite(path, evolve(owner, pid=0, started=0, host="unknown"))
+
+
+def _overwrite(path: Path, owner: LockOwner) -> None:
+    """Replace the record in one write. It is padded, so that no reader sees the end of a longer one."""
+    with suppress(OSError), open(path, "r+b", buffering=0) as file:
+        file.write(msgspec.json.encode(asdict(owner)).ljust(os.fstat(file.fileno()).st_size - 1) + b"\n")
 
 
 def read_lock_owner(path: Path) -> LockOwner | None:

@@ -361,7 +361,7 @@ async def test_daemon_killed_during_startup_is_respawned(
 ) -> None:
     """Once the attempts are exhausted, the error reports the signal."""
     location = Location(str(tmp_path / ".graft"))
-    children, spawn = list[subprocess.Popen[bytes]](), connection._spawn
+    children, spawn = list[subprocess.Popen[bytes]](), connection.spawn_daemon
 
     def spawn_and_kill(data: Path, command: str) -> subprocess.Popen[bytes] | None:
         child = spawn(data, command)
@@ -374,7 +374,7 @@ async def test_daemon_killed_during_startup_is_respawned(
     async def body(_: Service) -> int:
         return 7
 
-    monkeypatch.setattr(connection, "_spawn", spawn_and_kill)
+    monkeypatch.setattr(connection, "spawn_daemon", spawn_and_kill)
     try:
         if deaths < DAEMON_ATTEMPTS:
             assert await with_detached(location, print, body) == 7
