@@ -451,7 +451,7 @@ PYTHON_API = {
             "step now random uuid4 restart patched info FlowInfo logger StepFailed StepTimedOut StepRejected",
         ),
         ("Talking to callers", "graft", "publish requests Request close_signal"),
-        ("Inside a step", "graft", "Context KeptFile Secret Skip"),
+        ("Inside a step", "graft", "Context KeptFile Secret Skip OutcomeUnknown NoEffect"),
         (
             "Database steps",
             "graft.database",

@@ -90,6 +90,8 @@ if TYPE_CHECKING:
     from graft.usercode.context import KeptFile as KeptFile
     from graft.usercode.node_result import Next as Next
     from graft.usercode.node_result import NodeResult as NodeResult
+    from graft.usercode.outcomes import NoEffect as NoEffect
+    from graft.usercode.outcomes import OutcomeUnknown as OutcomeUnknown
     from graft.usercode.secret import Secret as Secret
     from graft.usercode.skip import Skip as Skip
     from graft.values import register_codec as register_codec
@@ -143,6 +145,8 @@ _MODULES = {
     "NodeResult": "graft.usercode.node_result",
     "KeptFile": "graft.usercode.context",
     "Secret": "graft.usercode.secret",
+    "NoEffect": "graft.usercode.outcomes",
+    "OutcomeUnknown": "graft.usercode.outcomes",
     "Skip": "graft.usercode.skip",
     "register_codec": "graft.values",
     "step": "graft.async_flows.inline_steps",

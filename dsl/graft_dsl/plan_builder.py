@@ -138,7 +138,7 @@ def _retry(options: dict[str, Any]) -> Retry:
 _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     **{key: (key, None) for key in ("join", "on_failure", "ends", "returns", "doc", "effect", "expands")},
     "trust_check": ("trust_check", None),
-    **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat")},
+    **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat", "check_delay")},
     **{key: (key, _pairs) for key in ("labels", "runs_on")},
     "executor": ("executor", lambda name: "" if name in LOCAL_EXECUTORS else name),
     "executor_options": ("executor_options", _executor_options),

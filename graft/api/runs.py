@@ -126,6 +126,7 @@ class StepView:
         call: For a step that an async flow called, the call.
         other_run: The id of the run that the step has started, messaged or waited for, if any.
         parks_run: True if it is parked because the code cannot continue it (see `RunSummary.is_parked`).
+        is_unresolved: True if it is `once`, and has finished without a result although it may have taken effect.
     """
 
     path: str
@@ -151,6 +152,7 @@ class StepView:
     call: CallView | None = None
     other_run: str = ""
     parks_run: bool = False
+    is_unresolved: bool = False
 
     @property
     def is_suspended(self) -> bool:
@@ -405,6 +407,8 @@ class InboxItem:
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
         has_conversation: For an approval, True if the flow that asks for it has run an agent.
         is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
+            A finished step that may have taken effect has the kind `possible_effect` if it is `once`, and
+            `not_undone` if it has an undo.
     """
 
     run_id: str

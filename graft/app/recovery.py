@@ -45,12 +45,15 @@ async def preview_resolution(
         )
     if name is None:
         raise UsageError(f"specify a step of run {view.run_id}", hint=f"`graft show {view.run_id}` lists them")
-    if view.status in FINAL:
+    unresolved = {step.path for step in walk_steps(view.steps) if step.is_unresolved}
+    if view.status in FINAL and not unresolved:
         raise RunConflict(f"run {view.run_id} has already finished: {view.status}")
     path = find_step(view, name)
     _check_answer(view, path, had_effect, result)
     warning = _check_missing_result(view, path) if had_effect and not result else ""
     what = "counts as succeeded" if had_effect else "runs again"
+    if path in unresolved:
+        what += " if the run is retried; until then it keeps its status"
     return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}", warning
 
 
@@ -65,6 +68,8 @@ def _check_answer(view: RunView, path: str, had_effect: bool, result: str | None
 
     validate_resolution(node_at(run_nodes(view), path), _answer(had_effect), result or "")
     step = next(scope for scope in walk_steps(view.steps) if scope.path == path)
+    if step.is_unresolved:
+        return
     if view.condition_of(step) not in ("uncertain", INTERRUPTED) and step not in parked_steps(view):
         raise RunConflict(f"run {view.run_id}: {NOT_UNCERTAIN}", hint=f"see `graft show {view.run_id}`")
     if RunTree(view).is_function(step):

@@ -29,6 +29,7 @@ record must be in memory to be deleted. So the next activation deletes them, for
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -62,7 +63,7 @@ from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan.actions import PeerAction, WaitAction
 from graft.plan.apps import REPLAY
-from graft.plan.calls import HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
+from graft.plan.calls import EVENTS, HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
 from graft.statuses import (
     AWAITING,
     CANCELLED_BY_FLOW,
@@ -521,7 +522,9 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
         if s.is_open(step) or step.status == "uncertain":
             # The agenda passes the step to `graft.engine.scopes.cancel_step`.
             s.agenda.append((steps.CANCEL, (step, reason)))
-        else:
+        elif not (
+            step.member and _is_cancelled_by_sibling(journal, ordinal, position) and steps.let_finish(s, step, reason)
+        ):
             steps.cancel(s, step, reason)
 
     if returned:
@@ -532,6 +535,15 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
         returned.sort()
         signals = [BufferedAnswer(receipt.to, receipt.number, receipt.digest, receipt.why) for receipt in returned]
         answers.put_back(s, s.run_of(scope), signals)
+
+
+def _is_cancelled_by_sibling(journal: Journal, ordinal: int, position: int) -> bool:
+    """Return whether the event at `position` is the end of another call of the same node, as in a failing map."""
+    events = (entry for entry in reversed(journal.entries) if entry.kind in EVENTS)
+    event = next(islice(events, max(0, journal.events - position), None), None)
+    if event is None or event.kind != "finish":
+        return False
+    return journal.calls[event.ordinal].call.name == journal.calls[ordinal].call.name
 
 
 def call_finished(s: State, scope: Scope, step: Step) -> None:

@@ -273,6 +273,7 @@ class AttemptSettled(Command):
     is_permanent: Annotated[bool, Since(13)] = False  # another attempt cannot fix `error`
     heartbeat: Annotated[LastHeartbeat | None, Since(13)] = None  # of an unsuccessful attempt
     prediction: Annotated[Prediction | None, Since(13)] = None
+    is_in_doubt: Annotated[bool, Since(14)] = False  # the exception behind `error` shows a lost response
 
 
 class AttemptId(NamedTuple):
@@ -702,6 +703,16 @@ class ConfirmEnded(Command):
     since_version = 13
     app: str  # the stored name; attempts of other runs are ignored
     attempts: tuple[AttemptId, ...]
+
+
+class RecordLateResult(Command):
+    """Record the result of a `once` attempt that was given up before its function returned. Idempotent."""
+
+    tag = 120
+    since_version = 14
+    app: str  # as in `ConfirmEnded`
+    attempt: AttemptId
+    value: bytes  # JSON
 
 
 class ClaimAttempt(Command):

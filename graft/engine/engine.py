@@ -63,6 +63,7 @@ from graft.engine.commands import (
     MoveRun,
     PauseRun,
     PauseSchedule,
+    RecordLateResult,
     RegisterMember,
     RegisterPlan,
     RegisterRelease,
@@ -331,6 +332,8 @@ class Engine:
             s.edit(step)
             step.deadline = 0
             scopes.cancel_step(s, step, TOTAL_TIMEOUT, "timed_out")
+        elif step.due == when and step.is_finishing:
+            steps.stop_finishing(s, step)
         elif step.due == when and step.status == "backing_off":
             steps.enqueue(s, step)
         elif step.due == when and (step.status == "queued" or s.is_stranded(step)):
@@ -543,7 +546,7 @@ class Engine:
                 effects.append(steps.decide(s, step))
             elif step.member:
                 effects.append(StartAttempt(key, step.token, step.attempt, step.member, step.incarnation))
-                if step.status == "cancelling" or (step.job and step.ending):
+                if (step.status == "cancelling" and not step.is_finishing) or (step.job and step.ending):
                     effects.append(CancelAttempt(key, step.token, step.member, step.incarnation, step.reason))
         for _, scope in sorted(s.scopes.items()):
             if scope.status == "concluding":
@@ -683,6 +686,10 @@ def _claim(engine: Engine, command: ClaimAttempt) -> list[Section]:
     return [(command.attempt.run, partial(uncertainty.claim, engine.state, command.attempt))]
 
 
+def _record_late_result(engine: Engine, command: RecordLateResult) -> list[Section]:
+    return [(command.attempt.run, partial(uncertainty.record_late_result, engine.state, command))]
+
+
 def _confirm_ended(engine: Engine, command: ConfirmEnded) -> list[Section]:
     confirm = partial(uncertainty.confirm_ended, engine.state, command.app)
     return [(attempt.run, partial(confirm, attempt)) for attempt in command.attempts]
@@ -759,6 +766,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     AnswerWait: _single_section(Engine._answer),
     RegisterMember: _register,
     MemberDown: _down,
+    RecordLateResult: _record_late_result,
     ConfirmStopped: _confirm_stopped,
     DrainMember: _drain,
     SetStandbys: _set_standbys,

@@ -27,7 +27,7 @@ from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
 from graft.namespaces import namespace_of
 from graft.plan.apps import release_key, release_of, split_slot_kind
-from graft.statuses import BETWEEN_ITERATIONS, FINAL, SIGNAL
+from graft.statuses import BETWEEN_ITERATIONS, CHECK_DELAYED, FINAL, SIGNAL
 
 
 def check(s: State) -> None:
@@ -370,7 +370,8 @@ def timers_match_statuses(s: State) -> None:
         limit = s.node_of(step).queue_timeout_ms if waits_for_slot else None
         if limit is None and s.is_stranded(step):  # see `queue_timeout.follow_host_failure`
             limit = s.node_of(step).timeout_ms
-        is_due = limit is not None or step.status == "backing_off" or step.reason == BETWEEN_ITERATIONS
+        is_due = limit is not None or step.status == "backing_off" or step.reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
+        is_due = is_due or step.is_finishing
         assert bool(step.due) <= is_due, f"{step} is due"
         assert not step.wake or step.status == "waiting", f"{step} has a wake time"
         assert not step.deadline or step.status not in FINAL, f"{step} has a deadline"

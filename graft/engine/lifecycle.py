@@ -52,6 +52,8 @@ STEP: Final[dict[str, dict[str, str]]] = {
     },
     "uncertain": {
         "reattach": "running",
+        "fail": "failed",
+        "back_off": "backing_off",
         "join": "ready",
         "succeed": "succeeded",
         "lose": "queued",

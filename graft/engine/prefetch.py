@@ -19,10 +19,12 @@ from graft.engine.commands import (
     FireSchedule,
     FireTrigger,
     ForgetResults,
+    RecordLateResult,
     RegisterRelease,
     ReleaseClaims,
     RemoveRuns,
     ReportAnomalies,
+    ResolveStep,
     RetryRun,
     SetSchedules,
     StartRun,
@@ -35,6 +37,7 @@ from graft.engine.operations import answers, peers
 from graft.engine.records import anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, triggers
 from graft.engine.state import State
+from graft.engine.steps import DOUBT_RULES
 from graft.statuses import FINAL
 
 
@@ -100,6 +103,10 @@ def required_loads(s: State, command: Command) -> list[Want]:
             loads.append(Want("record", run))  # first, since its drain may evict the plan and the ids
             loads += [Want("plan", plan)] if plan else []
             loads += [Want("id", anomaly_key(run, anomaly_id)) for anomaly_id, _ in anomalies]
+        case ResolveStep(run=run, scope=no, ordinal=ordinal) | RecordLateResult(attempt=(run, no, ordinal, _)):
+            step = s.steps.get((run, no, ordinal))
+            if s.meta.rules >= DOUBT_RULES and (step is None or step.status in FINAL):
+                loads.append(Want("run", run))
         case DismissRun(run=run):
             loads.append(Want("record", run))
         case RemoveRuns(runs=runs):

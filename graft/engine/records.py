@@ -584,9 +584,22 @@ class Step(Record):
     node_key: str = ""  # with `is_flow_key`: the key of its node, which it has acquired first and holds until it ends
     heartbeat: LastHeartbeat | None = None  # only until the step finishes
     prediction: int = 0  # of a function: the `attempt_marker` of the last call that ended as its member predicted
+    is_in_doubt: bool = False  # an attempt has raised an exception that shows a lost response
+    is_confirmed: bool = False  # it has not succeeded, but is known to have had its effect, with the result `out`
+    check_after: int = 0  # wall time: a check that starts earlier may overtake the request of its last attempt
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def has_unreported_effect(self) -> bool:
+        """True if the step has not succeeded, but may have had an effect that is `once` or has an undo."""
+        return self.status != "succeeded" and (self.may_have_effect or self.is_in_doubt)
+
+    @property
+    def is_finishing(self) -> bool:
+        """True if the step is cancelled, but its attempt is not interrupted until `due`."""
+        return self.status == "cancelling" and bool(self.member and self.due)
 
     @property
     def keys(self) -> tuple[str, ...]:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.plan import Catch, ErrorRecord, Retry
+from graft.engine.commands import AttemptSettled
+from graft.plan import Catch, ErrorRecord, Node, Retry
 from graft.plan.apps import NO_WORKER
 from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite, matches
 from graft.statuses import JOB_NEVER_STARTED
@@ -18,6 +19,13 @@ DEFERRAL_BACKOFF = Retry(initial_ms=1000, factor=2.0, max_ms=60_000, jitter=Fals
 
 GATEWAY_ERRORS: Final = ("http.502", "http.504")
 """Errors that are uncertain only from `RULES` 6 onwards."""
+
+CHECK_DELAY_MS: Final = 30_000
+"""The default of `check_delay`, for an attempt that stopped waiting for its response."""
+
+_UNANSWERED: Final = ("http.connect.lost", *GATEWAY_ERRORS)
+
+INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was running")
 
 SHORTAGE = "shortage"  # error type: the machine lacked the resources to start an attempt
 
@@ -40,6 +48,15 @@ def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> boo
     if status == "failed":
         return error is not None and not is_definite(error.type) and (rules >= 6 or error.type not in GATEWAY_ERRORS)
     return status in ("lost", "timed_out", "cancelled")
+
+
+def check_delay_ms(node: Node, outcome: AttemptSettled) -> int:
+    """Return how long after an attempt a negative check starts to count. A crash does not suggest a slow server."""
+    if node.check_delay_ms is not None:
+        return node.check_delay_ms
+    was_stopped = outcome.status in ("timed_out", "cancelled")
+    was_unanswered = outcome.is_in_doubt or (outcome.error is not None and outcome.error.type in _UNANSWERED)
+    return CHECK_DELAY_MS if was_stopped or was_unanswered else 0
 
 
 def may_retry(retry: Retry | None, attempt: int, error: ErrorRecord, rules: int) -> bool:

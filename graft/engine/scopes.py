@@ -494,6 +494,9 @@ def fail(s: State, scope: Scope, outcome: str, reason: str) -> None:
     if scope.status == "undoing" and calls.is_restarting(s, scope):
         s.edit(scope)
         scope.outcome, scope.reason = outcome, reason  # the history that has ended is complete, and no other starts
+    if scope.parent_scope == NONE and outcome != "failed":
+        for step in s.steps_of_run(scope.run):
+            steps.stop_finishing(s, step)
     if scope.status not in ("running", "concluding"):
         return
     s.move_scope(scope, "stop")
@@ -505,8 +508,10 @@ def fail(s: State, scope: Scope, outcome: str, reason: str) -> None:
         if calls.request_stop(s, scope):
             _limit_finally(s, scope)
             return
+    has_failed_item = scope.kind == "map" and outcome == "failed"
     for step in s.live_children(scope):
-        cancel_step(s, step, reason)
+        if not (has_failed_item and steps.let_finish(s, step, reason)):
+            cancel_step(s, step, reason)
     close_if_done(s, scope)
 
 

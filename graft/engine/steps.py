@@ -61,7 +61,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import errors, items, jobs, shared_state, suspects
+from graft.engine import errors, items, jobs, possible_effects, shared_state, suspects
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -93,7 +93,16 @@ from graft.engine.records import (
     attempt_marker,
     value_key,
 )
-from graft.engine.retries import DEFERRAL_BACKOFF, SHORTAGE, delay_ms, may_have_happened, may_park, may_retry
+from graft.engine.retries import (
+    DEFERRAL_BACKOFF,
+    INTERRUPTED,
+    SHORTAGE,
+    check_delay_ms,
+    delay_ms,
+    may_have_happened,
+    may_park,
+    may_retry,
+)
 from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.state import State
@@ -105,6 +114,7 @@ from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
     BAD,
     CACHED,
+    CONFIRMED_EARLIER,
     EARLIER_GENERATION,
     FINAL,
     GAVE_UP,
@@ -139,11 +149,18 @@ REFUSED: Final = "refused"  # handle a step that the release of its app cannot c
 RESTART: Final = "again"
 """The `Step.ending` of a step that is being stopped in order to restart."""
 
+DOUBT_RULES: Final = 11
+"""The rules from which a negative check waits for `check_delay`, and a finished `once` step can be resolved."""
+
+FINISHING_RULES: Final = 11
+"""The rules from which a failing map lets its running `once` items finish."""
+
+FINISHING_MS: Final = 60_000  # the time that they get
+
 GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
 TIMEOUT_TITLE: Final = "total_timeout was over"
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
-INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was running")
 
 
 def key_of(step: Step) -> StepKey:
@@ -170,6 +187,8 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.out, step.child = previous.out, previous.child
         step.may_have_effect, step.state_update = previous.may_have_effect, previous.state_update
         step.orphan = previous.orphan if previous.may_have_effect else 0
+        step.is_confirmed = previous.is_confirmed and previous.may_have_effect
+        step.check_after = previous.check_after
         step.affinity = previous.affinity
         step.peer = previous.peer
         if s.plan_in(scope).anchors:  # it may succeed without another attempt
@@ -196,7 +215,11 @@ def become_ready(s: State, step: Step) -> None:
         return
     node = s.node_of(step)
     level = level_in(scope, node)
+    if step.is_confirmed and node.layer(level) is None:
+        finish(s, step, "succeeded", CONFIRMED_EARLIER)
+        return
     if step.may_have_effect and node.effect == "once" and node.layer(level) is None:
+        possible_effects.withdraw(s, step)
         s.move(step, "doubt", EARLIER_GENERATION)
         s.agenda.append((CHECK, step))
         return
@@ -463,6 +486,7 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     ran_on = step.member
     release(s, step)
     step.awaits_claim = False
+    step.due = 0
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
         step.orphan = 0
     _store_artifacts(s, step, command.artifacts)
@@ -541,6 +565,11 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     error_type = command.error.type if step.release and command.error is not None else ""
     is_refused = command.status == "failed" and error_type == REPLAY
     is_uncertain = is_uncertain and not is_refused
+    if command.is_in_doubt:
+        step.is_in_doubt = True
+        is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
+    if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
+        step.check_after = s.meta.wall + check_delay_ms(node, command)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
     if step.status == "cancelling" and not restarts and is_uncertain and node.effect == "once" and s.may_continue(step):
@@ -575,6 +604,15 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         repeat(s, step, f"{PREEMPTED}: {command.error.title}"[:200], command.error)
     else:
         _fail_or_back_off(s, step, command)
+
+
+def _awaits_verdict(step: Step, node: Node, command: AttemptSettled) -> bool:
+    """Return whether a lost response makes a step uncertain, as opposed to failing it.
+
+    Without a check, that is the case only if its flow would not get the exception anyway.
+    """
+    would_park = command.error is not None and may_park(node.retry, command.error)
+    return node.effect == "once" and (node.check is not None or would_park or step.status == "cancelling")
 
 
 def _apply_state_update(s: State, step: Step, update: bytes, graph: PlanGraph | None) -> ErrorRecord | None:
@@ -708,9 +746,17 @@ def renew(s: State, step: Step, reason: str) -> None:
     enqueue(s, step, reason)
 
 
+def deliver_failure(s: State, step: Step) -> None:
+    """Apply the retry policy to the exception of an uncertain step, which has turned out to have had no effect."""
+    step.child = NONE
+    _start_total_timeout(s, step, s.node_of(step))
+    jitter = attempt_marker(*key_of(step), step.token)
+    _fail_or_back_off(s, step, AttemptSettled(*key_of(step), step.token, "failed", jitter, error=step.error))
+
+
 def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
     retry, error = s.retry_of(step), command.error or ErrorRecord("failed", "the attempt gave no error")
-    if command.is_permanent:
+    if command.is_permanent or (command.is_in_doubt and s.node_of(step).effect == "once"):
         retry = None
     if may_retry(retry, step.attempt, error, s.meta.rules):
         assert retry is not None
@@ -729,6 +775,7 @@ def _fail_or_back_off(s: State, step: Step, command: AttemptSettled) -> None:
 
 def interrupt(s: State, step: Step, reason: str) -> None:
     """Cancel a step's attempt, and requeue the step once it has stopped."""
+    stop_finishing(s, step)
     if step.job:
         jobs.request_stop(s, step, reason, RESTART)
     elif step.status == "running":
@@ -791,6 +838,7 @@ def end(
     if value is not None:
         step.out = s.write_value(step.run, step.scope, step.ordinal, OUT, value)
     s.children[step.run, step.scope].pop(step.ordinal, None)
+    possible_effects.step_ended(s, step)
 
 
 def reuse_result(s: State, step: Step, value: bytes) -> None:
@@ -811,6 +859,7 @@ def cancel(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_o
 
     If the step has a live child scope (`is_open`), that must be cancelled too: use `scopes.cancel_step`.
     """
+    stop_finishing(s, step)
     if step.ending == RESTART:
         s.edit(step)
         step.ending = ending
@@ -825,6 +874,26 @@ def cancel(s: State, step: Step, reason: str, ending: str = "cancelled", *, is_o
     step.ending = ending
     if step.member:
         s.effects.append(CancelAttempt(key_of(step), step.token, step.member, step.incarnation, reason))
+
+
+def let_finish(s: State, step: Step, reason: str) -> bool:
+    """Cancel a running `once` item without interrupting it yet, which would lose its result. False if it is not one."""
+    is_running = step.status == "running" and step.member and not (step.job or step.awaits_claim)
+    if s.meta.rules < FINISHING_RULES or not is_running or s.node_of(step).effect != "once":
+        return False
+    s.move(step, "stop", reason)
+    step.ending = "cancelled"
+    step.due = s.time_of(step.run) + FINISHING_MS
+    s.set_timer(step.due, *key_of(step))
+    return True
+
+
+def stop_finishing(s: State, step: Step) -> None:
+    """Interrupt the attempt of a step if `let_finish` has spared it."""
+    if step.is_finishing:
+        s.edit(step)
+        step.due = 0
+        s.effects.append(CancelAttempt(key_of(step), step.token, step.member, step.incarnation, step.reason))
 
 
 # Costs

@@ -4,6 +4,10 @@ Such a step is not retried until its `check` or a user resolves it. The check ru
 the step's, except for `false` (no effect) and `null` (inconclusive). A skipped check or HTTP 404 or 410 also means no
 effect.
 
+A check can overtake a request that a slow server is still processing. So one that starts before `Step.check_after` and
+finds nothing is repeated at that time. If the attempt had raised an exception (`Step.is_in_doubt`), a negative verdict
+then delivers that, instead of running the step again.
+
 An attempt that was lost with its member is an *orphan*, and may still be running: a frozen machine enforces no lease,
 and when it thaws, its attempts race with whatever kills them. A negative check therefore counts only if it started
 after the member reported that they have stopped (`ConfirmStopped`), and is repeated otherwise. The step's undo also
@@ -25,17 +29,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import jobs, steps, suspects
-from graft.engine.commands import AttemptId, ResolveStep
+from graft.engine import jobs, possible_effects, steps, suspects
+from graft.engine.commands import AttemptId, AttemptSettled, RecordLateResult, ResolveStep
 from graft.engine.effects import CancelAttempt
-from graft.engine.records import NONE, Member, Scope, Step, attempt_marker, digest
+from graft.engine.records import NONE, OUT, Member, Scope, Step, attempt_marker, digest
 from graft.engine.state import State
 from graft.plan.apps import release_of
 from graft.plan.calls import is_function
 from graft.statuses import (
+    CHECK_DELAYED,
     CHECK_INCONCLUSIVE,
     CHECK_VERDICT_PREFIX,
     FINAL,
+    LATE_RESULT,
     MAY_STILL_RUN,
     ORPHAN_STOPPED,
     RESOLVED,
@@ -70,8 +76,10 @@ def check_finished(s: State, step: Step, check: Scope) -> None:
     """Apply the result of a finished check."""
     verdict = s.steps[check.run, check.no, 0]
     is_absent = verdict.error is not None and verdict.error.type in NOT_FOUND
-    if verdict.status == "skipped" or verdict.out == NO or is_absent:
-        _handle_negative_check(s, step)
+    if step.is_confirmed:
+        _succeed_late(s, step)
+    elif verdict.status == "skipped" or verdict.out == NO or is_absent:
+        _handle_negative_check(s, step, verdict)
     elif verdict.status == "succeeded" and verdict.out != UNKNOWN:
         steps.finish(s, step, "succeeded", f"{CHECK_VERDICT_PREFIX}that it happened")
         step.orphan = 0
@@ -81,18 +89,38 @@ def check_finished(s: State, step: Step, check: Scope) -> None:
         s.call_hook("waiting", s.run_of(step), step)
 
 
-def _handle_negative_check(s: State, step: Step) -> None:
+def _handle_negative_check(s: State, step: Step, verdict: Step) -> None:
     if suspects.may_have_job(s, step) and not s.node_of(step).trust_check:
         s.move(step, "doubt", suspects.JOB_MAY_RUN)
         s.call_hook("waiting", s.run_of(step), step)
     elif not step.orphan or s.node_of(step).trust_check:
-        _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
+        if step.check_after and verdict.started_wall - s.meta.clock_offset < step.check_after:
+            _check_later(s, step)
+        else:
+            _rerun(s, step, f"{CHECK_VERDICT_PREFIX}that it did not happen")
     elif member := blocking_member(s, step):
         remedy = f"it is checked again when {member} is back; if {member} is gone for good, use `graft resolve`"
         s.move(step, "doubt", f"{_still_runs_on(member)}, so the negative check does not count: {remedy}")
         s.call_hook("waiting", s.run_of(step), step)
     else:  # the check started before the confirmation
         _check_again(s, step)
+
+
+def _check_later(s: State, step: Step) -> None:
+    """Repeat a negative check at `Step.check_after`. Its scope opens now, so the step is not seen to need a user."""
+    block = s.graph_of(s.scope_of(step)).checks.get(s.node_number(step))
+    if block is None:
+        # An upgrade has removed the check, so a user has to decide.
+        s.call_hook("waiting", s.run_of(step), step)
+        return
+    s.edit(step)
+    step.child = NONE
+    scope = steps.open_scope(s, step, block)
+    scope.remaining = 1
+    check = steps.create(s, scope, 0)
+    s.move(check, "rest", CHECK_DELAYED)
+    check.due = s.time_of(step.run) + max(1, step.check_after - s.meta.wall)
+    s.set_timer(check.due, *steps.key_of(check))
 
 
 def _check_again(s: State, step: Step) -> None:
@@ -105,6 +133,11 @@ def _check_again(s: State, step: Step) -> None:
 def resolve(s: State, command: ResolveStep) -> str | None:
     """Apply a user's verdict on an uncertain or parked step."""
     step = s.steps.get((command.run, command.scope, command.ordinal))
+    if s.meta.rules >= steps.DOUBT_RULES and command.run in s.runs:
+        s.edit(s.runs[command.run])  # If the run was loaded for this command, the next drain evicts it again.
+        if step is not None and step.status in FINAL and _is_unresolved(s, step):
+            _resolve_finished(s, step, command)
+            return None
     if step is None or not (step.status == "uncertain" or s.is_parked(step) or jobs.was_unconfirmed(step)):
         return NOT_UNCERTAIN
     if s.is_open(step):
@@ -115,6 +148,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     s.edit(step)
     step.child = NONE  # discard the check's result
     step.orphan, step.cleared = 0, s.meta.failovers
+    step.is_in_doubt = False
     ending = _abandon_job(s, step, reason) if step.job else _take_ending(s, step)
     if command.had_effect:
         value = command.value or (None if step.out else b"null")  # keep a result from an earlier generation
@@ -122,12 +156,69 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     elif ending not in ("", steps.RESTART):
         step.may_have_effect &= not s.may_continue(step)
         steps.finish(s, step, ending, reason)
+        possible_effects.withdraw(s, step)
     elif step.attempt or _is_held_undo(step):
         step.may_have_effect = False
         steps.renew(s, step, reason)
     else:
         _rerun(s, step, reason)
     return None
+
+
+def _is_unresolved(s: State, step: Step) -> bool:
+    return step.has_unreported_effect and s.node_of(step).effect == "once"
+
+
+def _resolve_finished(s: State, step: Step, command: ResolveStep) -> None:
+    """Record a verdict for a retry or an undo to follow. The status stays, since the flow has acted on it."""
+    s.edit(step)
+    step.is_in_doubt = False
+    step.is_confirmed = command.had_effect
+    step.may_have_effect = command.had_effect
+    step.orphan = 0
+    if command.had_effect and (command.value or not step.out):
+        step.out = s.write_value(*steps.key_of(step), OUT, command.value or b"null")
+    possible_effects.withdraw(s, step)
+    verdict = "it took effect" if command.had_effect else "it had no effect"
+    s.record_event(*steps.key_of(step), "answered", f"{verdict}: {command.note or RESOLVED}", step.attempt)
+
+
+def record_late_result(s: State, command: RecordLateResult) -> str | None:
+    """Resolve a step with the value that its function has returned, unless a user or a check already has."""
+    attempt = command.attempt
+    run = s.runs.get(attempt.run)
+    if run is None:
+        return "no such run"
+    s.edit(run)  # If the run was loaded for this command, the next drain evicts it again.
+    own = release_of(run.name, run.base)
+    step = s.steps.get((attempt.run, attempt.scope, attempt.ordinal))
+    if own is None or own.app != command.app or step is None or s.node_of(step).effect != "once":
+        return "no such step"
+    if step.token == attempt.token and step.member:
+        # The worker has reconnected before its old member was declared down.
+        return steps.settle(s, step, AttemptSettled(*attempt, "succeeded", value=command.value))
+    # After a retry, only the marker links the step to the attempt.
+    is_its_attempt = step.token == attempt.token or step.orphan == attempt_marker(*attempt)
+    if is_its_attempt and step.has_unreported_effect and not step.is_confirmed:
+        s.edit(step)
+        step.is_confirmed = True
+        step.out = s.write_value(*steps.key_of(step), OUT, command.value)
+        if step.status in FINAL:
+            possible_effects.report(s, step)
+        elif s.is_open(step):
+            checks = s.live_children(s.scopes[step.run, step.child])
+            s.agenda.extend((steps.CANCEL, (check, LATE_RESULT)) for check in checks)
+        elif step.status == "uncertain":
+            _succeed_late(s, step)
+    confirm_ended(s, command.app, attempt)
+    return None
+
+
+def _succeed_late(s: State, step: Step) -> None:
+    s.edit(step)
+    step.child = NONE
+    step.orphan = 0
+    steps.finish(s, step, "succeeded", LATE_RESULT)
 
 
 def _take_ending(s: State, step: Step) -> str:
@@ -149,16 +240,23 @@ def _abandon_job(s: State, step: Step, reason: str) -> str:
 
 
 def _rerun(s: State, step: Step, reason: str) -> None:
-    """Rerun a step that had no effect. If it ran only in an earlier generation, evaluate its expressions first."""
+    """Rerun a step that had no effect, or deliver its exception.
+
+    If it ran only in an earlier generation, evaluate its expressions first.
+    """
     s.edit(step)
     step.may_have_effect, step.orphan = False, 0
+    has_raised = step.is_in_doubt
+    step.is_in_doubt = False
     if ending := _take_ending(s, step):
         steps.finish(s, step, ending, reason)
         return
     step.cleared = s.meta.failovers
     if step.error == suspects.MAY_HAVE_RUN:
         step.error = None
-    if step.attempt:
+    if has_raised:
+        steps.deliver_failure(s, step)
+    elif step.attempt:
         steps.repeat(s, step, reason, step.error)
     else:
         step.child = NONE

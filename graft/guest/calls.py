@@ -35,6 +35,7 @@ class Call:
     def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
         self.context = copy_context()
         self.is_cancelled = False
+        self.was_interrupted = False  # The cancellation has reached the function.
 
         # If set, a cancellation does not abandon a thread that the function awaits with `asyncio.to_thread`.
         self.waits_for_threads = False
@@ -178,7 +179,7 @@ class AsyncioLoop:
         if call.waits_for_threads and _awaits_thread(task):
             self._loop.call_later(THREAD_POLL_SECONDS, self._cancel, call, task)
         else:
-            task.cancel()
+            call.was_interrupted = task.cancel()
 
     async def wait_for(self, future: Future[Any]) -> None:
         await asyncio.shield(asyncio.wrap_future(future))
@@ -220,6 +221,8 @@ class TrioLoop:
             return
         with scope:
             result = await outcome.acapture(function)
+        # Trio raises `Cancelled` at every checkpoint, so a function that returns has been shielded or has had none.
+        call.was_interrupted = scope.cancel_called and isinstance(result, outcome.Error)
         if isinstance(result, outcome.Error) and trio.current_effective_deadline() == -math.inf:
             call.lose()
         else:

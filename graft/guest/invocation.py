@@ -46,6 +46,11 @@ class Invocation:
         self._awaiting: Call | None = None  # the call that awaits what a `def` function has returned
         self.call = loop.start(self._run_on_loop) if is_async else start_in_thread(self._run_in_thread)
 
+    @property
+    def was_interrupted(self) -> bool:
+        """True if a cancellation has kept a part of the function from starting, or was raised in it."""
+        return any(call.was_interrupted or not call.has_started for call in (self.call, self._awaiting) if call)
+
     def cancel(self, *, waits_for_threads: bool) -> None:
         """Cancel the async parts of the function. A thread cannot be interrupted."""
         self._is_cancelled = True

@@ -20,7 +20,7 @@ import trio
 from graft.async_flows.exceptions import chain_of, origin_of
 from graft.async_flows.values.task_frames import append_task_frames
 from graft.engine.commands import RULES
-from graft.engine.retries import may_have_happened, may_park, may_retry
+from graft.engine.retries import INTERRUPTED, may_have_happened, may_park, may_retry
 from graft.plan import ErrorRecord
 from graft.plan.apps import REPLAY
 from graft.plan.calls import is_function
@@ -116,7 +116,10 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
     assignment = attempt.assignment
     node = assignment.node
     error = outcome.error
-    if error is None or outcome.status not in ("failed", "timed_out"):
+    may_have_effect = node.effect == "once" and (outcome.is_in_doubt or may_have_happened(outcome.status, error, RULES))
+    if may_have_effect and error is None:
+        error = INTERRUPTED
+    if error is None or not (may_have_effect or outcome.status in ("failed", "timed_out")):
         return
     if is_function(node) and (assignment.is_check or _was_logged(attempt.exception)):
         return
@@ -125,6 +128,8 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
         message = "Run %(run_id)s is parked, because release %(release)s cannot continue %(step)s: %(title)s"
     elif is_function(node):
         message = "A flow failed in run %(run_id)s: %(title)s"
+    elif may_have_effect:
+        message = "The step %(step)s of run %(run_id)s may have taken effect: %(title)s"
     elif may_retry(node.retry, assignment.attempt, error, RULES) and not outcome.is_permanent:
         level = logging.WARNING
         message = "Attempt %(attempt)d of %(step)s in run %(run_id)s failed, and will be retried: %(title)s"
@@ -158,9 +163,8 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
 def _reaches_async_flow(assignment: Assignment, outcome: Outcome, error: ErrorRecord) -> bool:
     """Return whether a step's last failure is raised in an async flow, as opposed to waiting for an operator."""
     node = assignment.node
-    is_uncertain = node.effect == "once" and may_have_happened(outcome.status, error, RULES)
     is_parked = not outcome.is_permanent and may_park(node.retry, error)
-    return assignment.is_awaited and not (is_uncertain or is_parked)
+    return assignment.is_awaited and not is_parked
 
 
 def _report_to_sentry(message: str, info: ExceptionInfo | None) -> None:

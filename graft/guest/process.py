@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -30,13 +30,14 @@ from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY
 from graft.plan.validators import is_validator
+from graft.statuses import LOST_MEMBER
 from graft.usercode import Context, PythonFunction, TargetProblem
 from graft.values import CodecError
 from graft.values.classes import prefer_imported_modules
 from graft.worker.assignment import Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.code_provider import Resolver
-from graft.worker.failures import StepFailure
+from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.kinds.async_flows import run_activation, run_inline_step
 from graft.worker.kinds.functions import (
     bind_arguments,
@@ -183,12 +184,13 @@ class GuestProcess:
             await trio.lowlevel.checkpoint_if_cancelled()
             call = partial(_call, attempt, function, bound, context)
             invocation = Invocation(call, managers, self._loop_for(action), is_async=function.is_async)
-            result = await self._wait(attempt, step, invocation)
+            complete = partial(_complete, attempt, function, invocation.call)
+            await self._wait(attempt, step, invocation, complete)
         finally:
             step.is_finished = True
             if step.slot is not None:
                 step.slot.free()
-        return await unpack_result(attempt, function, result)
+        return await complete()
 
     def _loop_for(self, action: PythonAction) -> EventLoop:
         """Return the app's loop, unless the task has declared that it needs the other library."""
@@ -197,36 +199,45 @@ class GuestProcess:
             self._loops[library] = AsyncioLoop(shared_loop())
         return self._loops[library]
 
-    async def _wait(self, attempt: RunningAttempt, step: PythonStep, invocation: Invocation) -> Any:
-        """Return the result of a function, or raise its exception as a StepFailure."""
+    async def _wait(
+        self, attempt: RunningAttempt, step: PythonStep, invocation: Invocation, complete: Callable[[], Awaitable[Any]]
+    ) -> None:
+        """Wait for a function to end. If it is `once` and ends undisturbed, no cancellation discards its outcome."""
         call = invocation.call
+        is_once = attempt.assignment.node.effect == "once"
         try:
             await call.wait()
         except trio.Cancelled:
             step.is_abandoned = True
-            is_once = attempt.assignment.node.effect == "once"
             invocation.cancel(waits_for_threads=is_once)
             with trio.move_on_after(attempt.resources.grace_seconds, shield=True):
                 await call.wait()
             if is_once and not call.is_finished:
-                attempt.log.note("the step was stopped, and ends once its function returns")
                 with trio.CancelScope(shield=True):
+                    await self._give_up(attempt)
                     await self._wait_unless_closing(call)
             if not call.is_finished:
                 attempt.log.note(STILL_RUNNING)
+            elif is_once and not (invocation.was_interrupted or attempt.has_seen_stop):
+                attempt.completion = complete
             elif call.has_started:
-                result = call.result()
-                if isinstance(result, outcome.Error) and isinstance(result.error, Exception):
-                    # Its cleanup has failed. The attempt still counts as stopped.
-                    raise classify_exception(result.error, attempt.assignment.base, attempt.cause) from None  # noqa: ASYNC104
+                _note_stopped(attempt, call.result())
             raise
-        result = call.result()
-        if isinstance(result, outcome.Error):
-            raise classify_exception(result.error, attempt.assignment.base, attempt.cause)
-        return result.unwrap()
+        if is_once and not attempt.has_seen_stop:
+            attempt.completion = complete
+
+    async def _give_up(self, attempt: RunningAttempt) -> None:
+        """Make a `once` step uncertain whose function outlasts the grace period. Its result will still count."""
+        attempt.log.note(STILL_RUNNING)
+        stopped = attempt.stopped().error
+        title = f"{'cancelled' if stopped is None else stopped.title}, but its function is still running"
+        lost = attempt.failed(AttemptLost(LOST_MEMBER, title, is_trusted=True))
+        if attempt.assignment.give_up is not None and not self._is_closing:
+            attempt.assignment.give_up(lost)
+            await self.report(attempt, lost)
 
     async def _wait_unless_closing(self, call: Call) -> None:
-        """Wait for the function of a `once` step. Otherwise it could take effect after its check has run."""
+        """Wait for the function of a `once` step. Until it ends, a negative check does not count."""
         while not (call.is_finished or self._is_closing):
             with trio.move_on_after(CLOSED_POLL_SECONDS):
                 await call.wait()
@@ -235,6 +246,23 @@ class GuestProcess:
 def _call(attempt: RunningAttempt, function: PythonFunction, bound: dict[str, Any], context: Context | None) -> Any:
     attempt.mark_started()
     return function.call(bound, context)
+
+
+async def _complete(attempt: RunningAttempt, function: PythonFunction, call: Call) -> Any:
+    """Return the result of a finished function, or raise its exception as a StepFailure."""
+    result = call.result()
+    if isinstance(result, outcome.Error):
+        raise classify_exception(result.error, attempt.assignment.base, attempt.cause)
+    assert isinstance(result, outcome.Value)
+    return await unpack_result(attempt, function, result.value)
+
+
+def _note_stopped(attempt: RunningAttempt, result: outcome.Outcome[Any]) -> None:
+    """Keep what a function has returned or raised after it was stopped. The attempt still counts as stopped."""
+    if isinstance(result, outcome.Error) and isinstance(result.error, Exception):
+        raise classify_exception(result.error, attempt.assignment.base, attempt.cause) from None
+    if isinstance(result, outcome.Value):
+        attempt.note_partial_result(result.value)
 
 
 def _is_mismatch(attempt: RunningAttempt, failure: StepFailure) -> bool:

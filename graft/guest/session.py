@@ -1,7 +1,7 @@
 """A worker's side of one `Attach` stream, and the attempts that arrived on it.
 
 An attempt settles only on the stream that started it. When that ends, the attempt is cancelled and its outcome is
-discarded.
+discarded. Only the result of a `once` attempt is kept, and reported on any later stream.
 """
 
 from __future__ import annotations
@@ -66,6 +66,14 @@ class ReceivedAttempt:
     def is_once(self) -> bool:
         return self.assignment.node.effect == "once"
 
+    def late_result(self, outcome: Outcome | None) -> app_wire.Returned | None:
+        """Return the report of a success for another stream, if it consists of a small value."""
+        if outcome is None or outcome.status != "succeeded" or outcome.value is None:
+            return None
+        if outcome.state or outcome.stored_hashes() or len(outcome.value) > app_wire.MAX_RETURNED_BYTES:
+            return None
+        return app_wire.Returned(*self.identity, self.assignment.run_id, self.assignment.run_started_ms, outcome.value)
+
     def lost(self, type: str, title: str) -> Outcome:
         return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path))
 
@@ -79,19 +87,28 @@ class WorkerState:
     files: WorkerFiles
     sessions: list[Session] = Factory(list)  # the open ones, the newest last
     attempts: dict[Identity, ReceivedAttempt] = Factory(dict)  # including those of closed sessions
-    ended: dict[Identity, None] = Factory(dict)  # the most recent `once` attempts, the oldest first
+    # The most recent `once` attempts with their results, the oldest first.
+    ended: dict[Identity, app_wire.Returned | None] = Factory(dict)
     changes: trio.lowlevel.ParkingLot = Factory(trio.lowlevel.ParkingLot)  # an attempt or a session has ended
     is_leaving: bool = False
 
-    def remember_ended(self, identity: Identity) -> None:
-        self.ended[identity] = None
+    def remember_ended(self, identity: Identity, result: app_wire.Returned | None) -> None:
+        self.ended[identity] = result
         if len(self.ended) > app_wire.MAX_LISTED:
             del self.ended[next(iter(self.ended))]
 
     def report_ended(self, attempts: Iterable[Identity]) -> None:
         """Report ended `once` attempts to the newest member, if there is one."""
-        if self.sessions and (listed := list(attempts)):
-            self.sessions[-1].send(app_wire.Ended(listed))
+        if not self.sessions:
+            return
+        without_result = []
+        for identity in attempts:
+            if (result := self.ended[identity]) is None:
+                without_result.append(identity)
+            else:
+                self.sessions[-1].send(result)
+        if without_result:
+            self.sessions[-1].send(app_wire.Ended(without_result))
 
 
 class Session:
@@ -261,6 +278,7 @@ class Session:
             app=state.release,
             workspace=state.files.workspace(assignment),
             forward_log=partial(self._queue_log, attempt),
+            give_up=partial(self._give_up, attempt),
         )
         self._attempts[start.number] = attempt
         if attempt.identity in state.attempts:
@@ -314,11 +332,12 @@ class Session:
         state = self._state
         del state.attempts[attempt.identity]
         state.changes.unpark_all()
+        result = attempt.late_result(outcome) if attempt.is_once else None
         if attempt.number not in self._attempts:
             outcome = None
         # A suspended attempt only asks for more of its journal, and then starts again.
         if attempt.is_once and (outcome is None or outcome.status != SUSPENDED):
-            state.remember_ended(attempt.identity)
+            state.remember_ended(attempt.identity, result)
             if outcome is None or outcome.status not in ("succeeded", "failed"):
                 state.report_ended([attempt.identity])
         if outcome is None:
@@ -327,6 +346,10 @@ class Session:
         if is_interrupted and outcome.status == "cancelled" and outcome.adds is None:
             outcome = attempt.lost(WORKER_LEFT, "its worker left")
         self._report(attempt, outcome)
+
+    def _give_up(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
+        if attempt.number in self._attempts:
+            self._report(attempt, outcome)
 
     def _report(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
         self._send_log(attempt)

@@ -54,6 +54,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "executor_options": 11,
         "local_executor": 11,
         "affinity": 11,
+        "check_delay_ms": 14,
     },
     ForEach: {"each_key": 3},
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5},

@@ -205,6 +205,7 @@ class Node:
     executor_options: tuple[tuple[str, str | int], ...] = ()  # sorted; `time` is in seconds
     local_executor: str = ""  # `thread` or `process` from `--executor`, which overrides the action's `isolation`
     affinity: tuple[AffinityRule, ...] = ()
+    check_delay_ms: int | None = None  # from the end of an attempt until a negative `check` counts
 
     @property
     def requests_process(self) -> bool:

@@ -94,6 +94,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     forward_log: Callable[[bytes], None] | None = None  # receives its log's lines instead of a file, on any thread
     last_heartbeat: bytes | None = None  # the JSON value that an earlier attempt has left for it
     generation: int = 0  # of the run; set only on the member
+    give_up: Callable[[Outcome], None] | None = None  # in an app: reports an outcome while the function still runs
 
     @property
     def is_restart(self) -> bool:
@@ -133,6 +134,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     key_digest: int = 0  # of a reused result
     is_permanent: bool = False  # another attempt cannot fix `error`
     heartbeat: bytes | None = None  # the JSON value of an unsuccessful attempt's last heartbeat
+    is_in_doubt: bool = False  # the exception behind `error` shows a lost response
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -98,6 +99,10 @@ class RunningAttempt:
         self.cancel_requested = False  # distinguishes cancellation from a timeout
         self.is_processed = False  # the server confirmed the request with 303, so it must not be resent
         self.is_failure_permanent = False  # the step's code has declared that a retry cannot fix its error
+        self.has_seen_stop = False  # the step's code has found `ctx.is_stopped` to be true
+        # Set once a `once` function has ended undisturbed. It returns the result or raises the failure, and is called
+        # if a cancellation or the timeout would otherwise discard those.
+        self.completion: Callable[[], Awaitable[Any]] | None = None
         self.shortage: str | None = None  # the resource shortage that is delaying the start
         self.python_step: PythonStep | None = None  # Python steps only
         self.exception: BaseException | None = None  # what the step's code, or the flow's function, has raised
@@ -186,7 +191,7 @@ class RunningAttempt:
         )
 
     def close(self) -> None:
-        self.python_step = None  # break the reference cycle
+        self.python_step = self.completion = None  # break the reference cycles
         if self._emitter is not None:
             self._emitter.close()
         if self.heartbeat is not None:
@@ -386,7 +391,23 @@ class RunningAttempt:
         retry = self.assignment.node.retry
         is_permanent = self.is_failure_permanent and retry is not None and failure.type not in retry.on
         exception = self._stored_exception(failure)
-        return Outcome("failed", exception, self.record(failure), failure.retry_after_ms, is_permanent=is_permanent)
+        return Outcome(
+            "failed",
+            exception,
+            self.record(failure),
+            failure.retry_after_ms,
+            is_permanent=is_permanent,
+            is_in_doubt=self._is_in_doubt(failure),
+        )
+
+    def _is_in_doubt(self, failure: StepFailure) -> bool:
+        """Return whether a task has lost a response, if its effect matters."""
+        node = self.assignment.node
+        if failure.exception is None or (node.effect != "once" and node.undo is None):
+            return False
+        from graft.worker.python.lost_responses import shows_lost_response
+
+        return shows_lost_response(failure.exception)
 
     def _stored_exception(self, failure: StepFailure) -> bytes | None:
         """Return the exception of a task in the form in which its async flow raises it again."""
@@ -408,6 +429,12 @@ class RunningAttempt:
             outcome = replace(outcome, source=f"leftover files ignored: {self._files.ignored} (see the log)")
         artifacts = None if self._files is None else self._files.artifacts
         return outcome if artifacts is None else replace(outcome, artifacts=artifacts)
+
+    def note_partial_result(self, value: object) -> None:
+        """Log what a `once` function has returned after it noticed that it was stopped, to help resolve it."""
+        if self.assignment.node.effect == "once":
+            with suppress(Exception):  # Its `__repr__` may be faulty.
+                self.log.note(f"the function returned after it was stopped, so this may be incomplete: {value!r}")
 
     def stopped(self, failure: StepFailure | None = None) -> Outcome:
         """Return the outcome after a cancellation or timeout. `failure` is any error raised while stopping."""

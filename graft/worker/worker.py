@@ -12,6 +12,7 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextvars import copy_context
+from typing import Any
 
 import trio
 from msgspec.structs import replace
@@ -160,6 +161,8 @@ class Worker:
                     outcome = replace(outcome, cache_key=())
                 elif outcome.cache_key and is_pinned and is_edited():
                     outcome = replace(outcome, cache_key=())
+            if outcome is None and attempt.completion is not None:
+                outcome = await self._succeed(attempt, await attempt.completion())
             if outcome is None:
                 outcome = attempt.stopped()
             elif attempt.payloads is not None:  # outside the scope, because the step has finished
@@ -208,8 +211,14 @@ class Worker:
                 if assignment.node.cache is not None and attempt.payloads is not None and value.value:
                     return replace(value, value=await attempt.payloads.load_result(value.value))  # the cache checks it
                 return value
-            if assignment.node.artifacts:
-                await attempt.files.store_artifacts()
+            return await self._succeed(attempt, value)
+
+    async def _succeed(self, attempt: RunningAttempt, value: Any) -> Outcome:
+        """Return the outcome for a step's result. Raises StepFailure if that cannot be stored."""
+        assignment = attempt.assignment
+        action = assignment.node.action
+        if assignment.node.artifacts:
+            await attempt.files.store_artifacts()
         returns = None if assignment.is_check and _is_check_verdict(action, value) else assignment.node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)
         await attempt.record_result(data)
@@ -234,7 +243,7 @@ class Worker:
         if failure.exception is not None and attempt.python_step is not None:
             self._resources.output_capture.drain()
             log_traceback(attempt.log, failure.exception, attempt.redactor, attempt.assignment.workspace.bundle)
-        if attempt.scope.cancel_called:
+        if attempt.scope.cancel_called and attempt.completion is None:
             return attempt.stopped(failure)
         return attempt.failed(failure)
 

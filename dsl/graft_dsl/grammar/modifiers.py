@@ -393,6 +393,15 @@ COMMON: tuple[Modifier, ...] = (
         requires="effect",
     ),
     Modifier(
+        "check_delay",
+        Duration(),
+        "tasks",
+        "general",
+        "how long a request may still take effect; a negative `check` counts only after that",
+        'check_delay = "2m"',
+        requires="check",
+    ),
+    Modifier(
         "trust_check",
         Bool(),
         "tasks",

@@ -28,6 +28,7 @@ class StepOptions(TypedDict, total=False):
     cache: Duration | Table
     catch: Sequence[Table]
     check: Callable[..., Any] | Table
+    check_delay: Duration
     concurrency: Table
     doc: str
     each_key: Any

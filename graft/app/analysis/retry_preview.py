@@ -173,7 +173,11 @@ def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Itera
     """Yield the at-most-once steps that have already started and that a retry would rerun."""
     nodes, done = run_nodes(view), set(undone_steps(view.steps))
     for step in (step for scope in scopes for step in scope.steps if step.path in scope.rerun - done):
-        if step.attempt and step.status != "failed" and node_at(nodes, step.path).effect == "once":
+        if (
+            step.attempt
+            and (step.status != "failed" or step.is_unresolved)
+            and node_at(nodes, step.path).effect == "once"
+        ):
             yield step.path
 
 

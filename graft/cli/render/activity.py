@@ -48,6 +48,8 @@ INBOX_KINDS = {
     "schedule": "schedule paused",
     "trigger": "trigger paused",
     "reassigned_key": "map items changed",
+    "possible_effect": "may have taken effect",
+    "not_undone": "not undone",
     "more": "further notices",
 }
 

@@ -58,6 +58,8 @@ class WorkerPool(Protocol):
 
     def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None: ...
 
+    def record_late_result(self, app: str, result: app_wire.Returned) -> None: ...
+
 
 class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     """An attached worker with `version` of the protocol. Its certificate expires at the Unix time `expires_at`."""
@@ -221,6 +223,9 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 self._claims.add(number)
             case app_wire.Ended(attempts):
                 self._pool.confirm_ended(self._app, attempts)
+            case app_wire.Returned():
+                wire.check_late_result(message.value)
+                self._pool.record_late_result(self._app, message)
             case app_wire.ScratchRuns(runs):
                 self.send(app_wire.FinishedRuns([run for run in runs if self._is_finished(run)]))
             case app_wire.Leave():

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
-from graft.engine.commands import AttemptId, ClaimAttempt, ConfirmEnded
+from graft.engine.commands import AttemptId, ClaimAttempt, ConfirmEnded, RecordLateResult
 from graft.engine.driver.environment import AttachedWorker
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -37,6 +37,7 @@ from graft.worker.workspace import NO_WORKSPACE
 
 if TYPE_CHECKING:
     from graft.dispatch.apps.connection import WorkerConnection
+    from graft.worker.hosts.app_wire import Returned
 
 log = logging.getLogger("graft.cluster")
 
@@ -187,6 +188,21 @@ class AppWorkers(Stage, MemberObserver):
         """Record that the functions of some `once` attempts do not run."""
         ids = tuple(AttemptId(*key, token) for key, token in attempts)
         self.host.submitter.submit(ConfirmEnded(app, ids, **self.host.stamp()))
+
+    def record_late_result(self, app: str, result: Returned) -> None:
+        """Record the result of a `once` attempt, unless its step has one. Workers repeat them on every new stream."""
+        run = self.host.view.run(result.key[0])
+        step = self.host.view.step(*result.key)
+        if run is not None and (run.id, run.started_wall) != (result.run_id, result.run_started_ms):
+            return
+        if step is not None and (step.status == "succeeded" or step.is_confirmed):
+            return
+        if run is None or step is None or self.host.driver.version < RecordLateResult.since_version:
+            # A member that is behind may not know of the step yet.
+            self.confirm_ended(app, [(result.key, result.token)])
+            return
+        attempt = AttemptId(*result.key, result.token)
+        self.host.submitter.submit(RecordLateResult(app, attempt, result.value, **self.host.stamp()))
 
     # Attempts
 

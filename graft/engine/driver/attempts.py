@@ -289,6 +289,9 @@ class Attempts:
             return
         if version < OUTCOMES_SINCE.get(outcome.status, 1):
             outcome = _downgrade_to_failure(outcome, version)
+        if outcome.is_in_doubt and version < AttemptSettled.field_versions["is_in_doubt"]:
+            is_permanent = outcome.is_permanent or assignment.node.effect == "once"
+            outcome = replace(outcome, is_in_doubt=False, is_permanent=is_permanent)
         if outcome.is_permanent and version < AttemptSettled.field_versions["is_permanent"]:
             outcome = replace(outcome, is_permanent=False)
         if outcome.heartbeat is not None and (assignment.job or version < AttemptSettled.field_versions["heartbeat"]):
@@ -395,6 +398,7 @@ class Attempts:
             dependencies=outcome.dependencies if outcome.cache_key else (),
             key_digest=outcome.key_digest,
             is_permanent=outcome.is_permanent,
+            is_in_doubt=outcome.is_in_doubt,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )

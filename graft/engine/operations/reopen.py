@@ -152,6 +152,8 @@ def has_lasting_effect(s: State, step: Step) -> bool:
     node = s.node_of(step)
     if node.layer(s.level_of(step)) is not None or (node.effect != "once" and node.undo is None):
         return False
+    if node.effect == "once" and step.is_in_doubt:
+        return True
     return undo.has_effect(step) and (node.effect == "once" or not undo.is_reused(s, step))
 
 

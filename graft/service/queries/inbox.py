@@ -27,7 +27,7 @@ from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
 from graft.plan.types import render_type
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import notice_path, step_reason
-from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, SIGNAL, STORE_FULL, UNPLACEABLE
+from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, POSSIBLE_EFFECT, SIGNAL, STORE_FULL, UNPLACEABLE
 
 WebhookUrl = Callable[[str, str], str]  # (run id, step path) -> webhook URL
 
@@ -74,7 +74,10 @@ def run_notices(view: StateView, paths: Paths, namespace: str | None) -> Iterato
             continue
         for notice in run.notices:
             path = notice_path(paths, run, notice)
-            yield InboxItem(run.id, run.name, path, notice.kind, notice.text, notice.since, is_notice=True)
+            returns = "any" if notice.kind == POSSIBLE_EFFECT else ""
+            yield InboxItem(
+                run.id, run.name, path, notice.kind, notice.text, notice.since, returns=returns, is_notice=True
+            )
 
 
 def paused_firings(view: StateView) -> Iterator[InboxItem]:

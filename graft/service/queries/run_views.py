@@ -504,6 +504,7 @@ class TreeBuilder:
             call=call,
             other_run="" if step.peer is None else unqualified(step.peer.id),
             parks_run=awaits_code(step, node),
+            is_unresolved=step.status in FINAL and step.has_unreported_effect and node.effect == "once",
         )
 
     def _due_at(self, step: Step) -> int | None:

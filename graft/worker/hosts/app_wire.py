@@ -38,6 +38,7 @@ SILENCE_SECONDS: Final = 15.0  # after which either side gives up on the other
 PIECE_BYTES: Final = 256 << 10  # of the stream, in one gRPC message; also of a file or a log, in one frame
 UPLOAD_WINDOW: Final = 8  # pieces that are not acknowledged yet
 MAX_LISTED: Final = 1000  # attempts or runs in one message
+MAX_RETURNED_BYTES: Final = 64 << 10  # of a late result; a worker keeps up to `MAX_LISTED` of them
 
 _Number = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
 _Runs = Annotated[list[_Number], Meta(max_length=MAX_LISTED)]
@@ -104,6 +105,19 @@ class Ended(wire.Message, frozen=True):
     attempts: Annotated[list[tuple[tuple[_Number, _Number, _Number], _Number]], Meta(max_length=MAX_LISTED)]
 
 
+class Returned(wire.Message, frozen=True):
+    """Like `Ended`, for an attempt whose function has returned a result that the member may not have recorded.
+
+    The run's id and start time tell it from a run with the same number in a store that has replaced its own.
+    """
+
+    key: tuple[_Number, _Number, _Number]
+    token: _Number
+    run_id: str
+    run_started_ms: _Number
+    value: Annotated[bytes, Meta(max_length=MAX_RETURNED_BYTES)]  # JSON
+
+
 class ScratchRuns(wire.Message, frozen=True):
     """The runs for which the worker has a scratch directory."""
 
@@ -142,6 +156,7 @@ WorkerMessage = (
     | Upload
     | Claim
     | Ended
+    | Returned
     | ScratchRuns
     | Leave
     | Goodbye

@@ -30,7 +30,7 @@ from graft.expressions.dataflow import StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
 from graft.plan.added_nodes import MAX_ADDED_BYTES
-from graft.plan.artifacts import HASH, describes_stored_files
+from graft.plan.artifacts import HASH, describes_stored_files, stored_hashes
 from graft.plan.calls import (
     MAX_ATTEMPT_CHUNK_BYTES,
     MAX_CHUNK_BYTES,
@@ -334,6 +334,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         adds=activation,
         lacks=outcome.lacks,
         is_permanent=outcome.is_permanent,
+        is_in_doubt=outcome.is_in_doubt and status == "failed",
         heartbeat=outcome.heartbeat,
     )
 
@@ -380,6 +381,13 @@ def check_heartbeat(value: bytes | None) -> None:
     """Raise ProtocolError for an invalid value of a heartbeat."""
     if value is not None:
         _parse_json(value, MAX_VALUE_BYTES)
+
+
+def check_late_result(value: bytes) -> None:
+    """Raise ProtocolError for an invalid result that arrives after its attempt, and so cannot refer to files."""
+    _parse_json(value, INLINE_BYTES)
+    if stored_hashes(value):
+        raise ProtocolError("a late result with stored files")
 
 
 def check_cache_key(key: KeyParts) -> None:

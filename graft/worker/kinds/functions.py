@@ -136,6 +136,7 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
             await post_mortem(attempt, error)  # noqa: ASYNC120 - cancellation takes precedence
             raise
         step.is_finished = True
+        _keep_result(attempt, function, result)
         if step.processes is not None:
             with trio.move_on_after(LEFTOVER_GRACE_SECONDS + TERMINATE_SECONDS, shield=True):
                 await _terminate_processes(attempt, step, step.processes, LEFTOVER_GRACE_SECONDS)
@@ -159,6 +160,12 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
     finally:
         if changed := process_state.restore():
             attempt.log.note(f"restored process state changed by the step: {', '.join(changed)}")
+
+
+def _keep_result(attempt: RunningAttempt, function: PythonFunction, result: Any) -> None:
+    """Make sure that no cancellation discards what a `once` function has returned."""
+    if attempt.assignment.node.effect == "once" and not attempt.has_seen_stop:
+        attempt.completion = partial(unpack_result, attempt, function, result)
 
 
 def _needs_process(attempt: RunningAttempt, function: PythonFunction) -> bool:
@@ -304,7 +311,7 @@ async def _run_async(
     if uses_asyncio(function, attempt.assignment.base, action.event_loop):
         from graft.worker.python.asyncio_loop import AsyncioCall, shared_loop
 
-        return await AsyncioCall(shared_loop(), attempt, function).run(call)
+        return await AsyncioCall(shared_loop(), attempt, function, partial(_keep_result, attempt, function)).run(call)
     attempt.resources.watchdog.enter()
     try:
         return await call()
@@ -421,6 +428,12 @@ async def make_context(attempt: RunningAttempt) -> Context:
     item = await with_decoder(attempt, item, lambda decoder: decoder.decode(item) if decoder else item)
     index = assignment.lookup("index") if assignment.node.layers else None
     seconds_left, step = attempt.timeout_clock(), attempt.python_step
+
+    def is_stopped() -> bool:
+        is_stopped = attempt.cancel_requested or (step is not None and step.is_abandoned) or not seconds_left()
+        attempt.has_seen_stop |= is_stopped
+        return is_stopped
+
     return Context(
         assignment.run_id,
         assignment.path,
@@ -433,7 +446,7 @@ async def make_context(attempt: RunningAttempt) -> Context:
         attempt.beat,
         lambda path: attempt.files.keep(path),
         seconds_left,
-        lambda: attempt.cancel_requested or (step is not None and step.is_abandoned) or not seconds_left(),
+        is_stopped,
         assignment.workspace.make_scratch,
         assignment.traceparent,
         run_started_ms=assignment.run_started_ms,

@@ -90,10 +90,21 @@ os.register_at_fork(after_in_child=shared_loop.cache_clear)
 
 
 class AsyncioCall:
-    """One call of an asyncio function from Trio. Only `run` executes under Trio."""
+    """One call of an asyncio function from Trio. Only `run` executes under Trio.
 
-    def __init__(self, loop: StepLoop, attempt: RunningAttempt, function: PythonFunction) -> None:
+    `on_late_result` gets the result of a function that had returned before a cancellation could reach it.
+    """
+
+    def __init__(
+        self,
+        loop: StepLoop,
+        attempt: RunningAttempt,
+        function: PythonFunction,
+        on_late_result: Callable[[Any], None] = lambda result: None,
+    ) -> None:
         self._loop, self._attempt, self._package = loop, attempt, package_of(function)
+        self._on_late_result = on_late_result
+        self._was_interrupted = False
         # These are ordered sets, so that simulations are repeatable.
         self.threads: dict[asyncio.Future[Any], None] = {}
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -116,6 +127,10 @@ class AsyncioCall:
                 await self._loop.wait_from_trio(self._finished)
             if isinstance(self._result, outcome.Error) and isinstance(self._result.error, Exception):
                 raise self._result.error from None  # noqa: ASYNC104 - its cleanup failed; the scope stays cancelled
+            if isinstance(self._result, outcome.Value) and self._was_interrupted:
+                self._attempt.note_partial_result(self._result.value)
+            elif isinstance(self._result, outcome.Value):
+                self._on_late_result(self._result.value)
             raise
         finally:
             if self.threads:
@@ -152,7 +167,8 @@ class AsyncioCall:
         self._timer = self._loop.call_later(self._attempt.resources.grace_seconds, self._escalate)
         self._main.add_done_callback(self._clean_up)
         # Cancel only the function at first, since its cleanup may need the other tasks.
-        if not self._main.cancel() and (count := sum(not task.done() for task in self._tasks)):
+        self._was_interrupted = self._main.cancel()
+        if not self._was_interrupted and (count := sum(not task.done() for task in self._tasks)):
             description = "an asyncio task" if count == 1 else f"{count} asyncio tasks"
             self._attempt.log.note(f"cancelled {description} that the step left running")
 

@@ -231,6 +231,8 @@ def resolve(
     Use this for an uncertain step (one with `effect = "once"` that was lost, stopped or disconnected), or for a step
     that gave up, such as an undo. --did marks it as succeeded, and --did-not reruns it. STEP is a path such as
     `pick[1]/pack`, and can also be written as `RUN/STEP`. Exit codes and Ctrl-C work as in `graft run`.
+
+    If the inbox lists a finished step that may have taken effect, this records the answer for `graft retry` to follow.
     """
     if did is None:
         raise UsageError("specify whether the step took effect", hint="--did or --did-not")
@@ -250,10 +252,13 @@ def resolve(
                 run_id, path, intention, warning = await preview_resolution(
                     engine, run, step_name, did, result, remaining
                 )
+                has_finished = (await engine.get(run_id, brief=True)).status in FINAL
                 await resolve_step(engine, run_id, path, had_effect=did, result=result, reason=reason)
                 verbosity.announce([intention])  # only now, because the engine may reject it
                 if warning:
                     note(warning)
+                if has_finished:
+                    return exit_codes.SUCCEEDED
                 submitted.append(run_id)
             else:
                 await resume_if_interrupted(engine, submitted[0])

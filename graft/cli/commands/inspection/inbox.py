@@ -24,6 +24,7 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
+from graft.statuses import POSSIBLE_EFFECT
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem
@@ -72,6 +73,9 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         if item.returns:
             expected = "null if it had none" if item.returns == "any" else f"of type {item.returns}"
             yield [(f"  JSON is the step's result, {expected}", "dim")]
+    elif item.kind == POSSIBLE_EFFECT and item.path:
+        yield [(f"  graft resolve {target} --did --result JSON{flags}", ""), ("    or --did-not", "dim")]
+        yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    if the run will not be retried", "dim")]
     elif item.is_notice:
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    once you have dealt with it", "dim")]
     elif item.kind == "signal":

@@ -25,6 +25,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
   store_full: ["Store full", "danger", OctagonAlert],
   reassigned_key: ["Map items changed", "warning", CircleHelp],
+  possible_effect: ["May have taken effect", "warning", CircleHelp],
+  not_undone: ["Not undone", "warning", CircleHelp],
   more: ["Further notices", "warning", CircleHelp],
 };
 

@@ -28,7 +28,7 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           </Button>
         </>
       )}
-      {item.kind === "doubt" && (
+      {(item.kind === "doubt" || (item.kind === "possible_effect" && item.path)) && (
         <Button variant="primary" {...opens("resolve")}>
           Resolve
         </Button>
