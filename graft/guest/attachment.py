@@ -32,6 +32,11 @@ from graft.worker.hosts import app_wire
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import Worker
 
+OUTLASTED_DRAIN: Final = (
+    "The step %s in run %s did not finish within the drain of %g s, and is cancelled. If workers restart often, as "
+    "with Gunicorn's --max-requests, it may never finish: run steps in `graft worker`, or raise the app's `drain`."
+)
+
 logger = logging.getLogger("graft.app")
 
 MIN_BACKOFF_SECONDS: Final = 0.05
@@ -176,6 +181,9 @@ class Attachment:
             session.send(app_wire.Leave())
         await _wait_until(state, lambda: not (state.attempts and state.sessions), seconds)
         for session in state.sessions:
+            if seconds:
+                for assignment in session.running_steps():
+                    logger.warning(OUTLASTED_DRAIN, assignment.path, assignment.run_id, seconds)
             session.cancel_attempts()
         await _wait_until(state, lambda: not state.attempts, CANCEL_SECONDS)
         for session in state.sessions:

@@ -252,6 +252,10 @@ class Session:
 
     # Leaving
 
+    def running_steps(self) -> list[Assignment]:
+        """Return the assignments that have neither ended nor been cancelled."""
+        return [attempt.assignment for attempt in self._attempts.values() if not attempt.is_stopping]
+
     def cancel_attempts(self) -> None:
         for attempt in list(self._attempts.values()):
             self._cancel(attempt)
