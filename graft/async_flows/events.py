@@ -27,6 +27,8 @@ from graft.plan.calls import PageEntry, ReceivedSignal
 from graft.statuses import NO_ANSWER
 from graft.usercode.typed_arguments import convert_result
 from graft.values import CodecError, Decoder
+from graft.values.encoding import has_part
+from graft.values.subclasses import is_subclass_without_codec
 from graft_dsl.python.steps import FlowFunction
 
 MAX_PROBLEM: Final = 500  # characters that describe an ill-typed message
@@ -196,6 +198,8 @@ class EventDecoder:
             restored = self._decoder.decode(stored)
         except CodecError:
             return value
+        if has_part(value, is_subclass_without_codec):
+            return value  # Only converting the message again restores that class.
         if self.conversions.add(call.ordinal, self._position, stored):
             return restored
         return value

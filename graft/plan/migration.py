@@ -18,6 +18,7 @@ from graft.errors import PlanError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.codec import plan_hash
+from graft.plan.corrections import comparable_params
 from graft.plan.placement import with_executor
 from graft.plan.records import Block, Node, Plan
 from graft.plan.validators import is_validator, retain_validators, validated_params
@@ -171,7 +172,7 @@ def _own_definition(plan: Plan, node: Node) -> tuple[Any, ...]:
     block_fields = None
     if opened is not None:
         action, block = evolve(action, block=0), plan.blocks[opened]  # the index depends on other nodes
-        block_fields = (block.kind, block.name, block.params, block.outputs, block.state, block.directory)
+        block_fields = (block.kind, block.name, comparable_params(block), block.outputs, block.state, block.directory)
     items = node.for_each and (node.for_each.items, node.for_each.name, node.for_each.each_key)
     return action, block_fields, node.when, items, node.repeat and node.repeat.until, node.returns, node.expands
 

@@ -38,6 +38,7 @@ from graft.namespaces import unqualified
 from graft.plan import Plan, plan_hash
 from graft.plan.apps import APPS_SINCE, split_app_base
 from graft.plan.calls import is_function
+from graft.plan.corrections import without_corrections
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.placement import external_executors
 from graft.plan.validators import has_validators, without_validators
@@ -172,12 +173,18 @@ class StartOperations:
         forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]
         if has_validators(start.plan):
             forms += [replace(form, plan=plan_hash(without_validators(start.plan))) for form in forms]
+        if run.plan != command.plan and self._differs_only_by_corrections(run, start):
+            forms += [replace(form, plan=run.plan) for form in forms]
         if run.request not in map(request_digest, forms):
             raise RunConflict(
                 f"run {run.id} already exists with a different flow or different params",
                 hint=f"choose another --id, or see it with `graft show {run.id}`",
                 fields={"run_id": "another run has this id, with a different flow or different params"},
             )
+
+    def _differs_only_by_corrections(self, run: Run, start: Start) -> bool:
+        stored = without_corrections(self._host.values.plan(run.no).plan)
+        return stored in map(without_corrections, (start.plan, without_validators(start.plan)))
 
     # Starts by alias
 

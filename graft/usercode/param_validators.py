@@ -26,7 +26,9 @@ from graft.usercode.skip import Skip
 from graft.usercode.structuring import UNIONS, IsInstance, at_location, has_hooks, is_pydantic_type, validate_pydantic
 from graft.usercode.typed_arguments import TypedStructurer, classes_in
 from graft.values import CodecError, Decoder, Encoder
+from graft.values.encoding import has_part
 from graft.values.params import unmarked
+from graft.values.subclasses import is_subclass_without_codec
 
 _RULE_PACKAGES: Final = ("pydantic", "annotated_types")
 
@@ -73,7 +75,7 @@ class ParamValidator:
             Encoder(None).encode(value)
         except CodecError:
             return False
-        return not self.is_secret
+        return not (self.is_secret or has_part(value, _loses_string_class))
 
     def _convert(self, stored: Any, decoder: Decoder, is_instance: IsInstance | None) -> Any:
         if self._is_default(stored):
@@ -164,6 +166,10 @@ def _has_constraints(annotation: Any) -> bool:
     if _has_pydantic_rules(annotation) or any(isinstance(item, msgspec.Meta) for item in _metadata(annotation)):
         return True
     return any(map(_has_constraints, typing.get_args(annotation)))
+
+
+def _loses_string_class(value: Any) -> bool:
+    return isinstance(value, str) and is_subclass_without_codec(value)
 
 
 def _has_validators(cls: type) -> bool:

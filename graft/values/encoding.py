@@ -24,6 +24,7 @@ from graft.values.class_descriptions import description_of, loss_of
 from graft.values.classes import class_name, class_reference, sent_with
 from graft.values.payloads import PayloadStore, PayloadWriter
 from graft.values.registry import NO_CODEC_HINT, CodecError, builtin_codecs, registered
+from graft.values.subclasses import as_built_in, is_subclass_without_codec
 
 JSON_SCALARS: Final = frozenset({str, int, bool, type(None)})
 MAX_SUMMARY_CHARS: Final = 120
@@ -54,10 +55,12 @@ def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
         yield from tags_at(part, path[1:])
 
 
-def path_as_string(value: Any) -> str:
-    """Encode the one type with a JSON form that msgspec does not know. Raises TypeError for any other."""
+def string_form(value: Any) -> str:
+    """Encode a path or a subclass of `str`, whose JSON forms msgspec does not know. Raises TypeError for any other."""
     if isinstance(value, PurePath):
         return str(value)
+    if isinstance(value, str) and is_subclass_without_codec(value):
+        return str.__str__(value)
     raise TypeError(class_name(type(value)))
 
 
@@ -66,7 +69,7 @@ def needs_tags(value: Any) -> bool:
     if type(value) in JSON_SCALARS:
         return False
     try:
-        data = msgspec.json.encode(value, enc_hook=path_as_string)
+        data = msgspec.json.encode(value, enc_hook=string_form)
         return _has_registered(value) or (b"null" in data and _has_non_finite(value))
     except Exception as error:
         return isinstance(error, TypeError)
@@ -74,7 +77,7 @@ def needs_tags(value: Any) -> bool:
 
 def _has_non_finite(value: Any) -> bool:
     try:
-        if not _NON_FINITE.search(msgspec.msgpack.encode(value, enc_hook=path_as_string)):
+        if not _NON_FINITE.search(msgspec.msgpack.encode(value, enc_hook=string_form)):
             return False
     except OverflowError:  # an integer of more than 64 bits
         pass
@@ -118,7 +121,7 @@ class _Scalar:
 def _wrap_scalar(value: Any) -> Any:
     is_numeric = type(value).__module__.partition(".")[0] in ("numpy", "pandas")
     is_scalar = is_numeric and (isinstance(value, str) or not hasattr(value, "__len__"))
-    return _Scalar(value) if is_scalar else path_as_string(value)
+    return _Scalar(value) if is_scalar else string_form(value)
 
 
 def encode(value: Any, store: PayloadStore | None = None, *, pickle: bool = False) -> Any:
@@ -138,6 +141,8 @@ class Encoder:
         self.run_time_classes: dict[type, None] = {}  # those of the values so far, which no name identifies
         self.warnings: dict[str, None] = {}  # about what the values so far may lose
         self.is_exact = False  # whether the last value was stored exactly
+        # Whether to store a subclass of `list` or `dict` as that type. Whoever sets it must report the `warnings`.
+        self.converts_containers = False
 
     def encode(self, value: Any) -> Any:
         """Return the stored form of a whole value. Raises CodecError."""
@@ -193,6 +198,8 @@ class Encoder:
             if cls is list:
                 return self.items(value)
             if cls is not dict:
+                if self._is_converted(value):
+                    return self._converted(value)
                 return self.substitute(value, self._tagged(value))
             if all(type(key) is str for key in value):
                 return wrap(dict(zip(value, map(self.exact, value.values(), value), strict=True)))
@@ -221,6 +228,18 @@ class Encoder:
 
     def warn(self, text: str) -> None:
         self.warnings[text] = None
+
+    def _is_converted(self, value: Any) -> bool:
+        """Return whether a value is stored as its built-in base class, since nothing can keep its own."""
+        if self._pickle or not (self.converts_containers or isinstance(value, str)):
+            return False
+        return is_subclass_without_codec(value)
+
+    def _converted(self, value: Any) -> Any:
+        plain = as_built_in(value)
+        if not isinstance(plain, str):
+            self.warn(f"{class_name(type(value))} is stored as a plain `{type(plain).__name__}`; {NO_CODEC_HINT}")
+        return self.exact(plain)
 
     def _tagged(self, value: Any) -> Any:
         cls = type(value)

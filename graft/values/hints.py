@@ -29,7 +29,7 @@ import msgspec
 from graft.plan.python_types import field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
 from graft.values.classes import class_name, class_reference
-from graft.values.encoding import Encoder, path_as_string
+from graft.values.encoding import Encoder, string_form
 from graft.values.registry import CodecError
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -142,4 +142,4 @@ class Hinter:
 def _json_keys(table: dict[Any, Any]) -> Iterable[str]:
     if all(type(key) is str for key in table):
         return table
-    return msgspec.json.decode(msgspec.json.encode(dict.fromkeys(table), enc_hook=path_as_string), type=dict[str, None])
+    return msgspec.json.decode(msgspec.json.encode(dict.fromkeys(table), enc_hook=string_form), type=dict[str, None])

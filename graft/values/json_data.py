@@ -16,6 +16,7 @@ from graft.errors import InvalidParams
 from graft.plan.calls import MAX_SENT_DEPTH
 from graft.plan.nesting import nests_deeper
 from graft.plan.python_types import field_values
+from graft.values.subclasses import as_built_in, is_subclass_without_codec
 
 
 def encode_json(value: Any, subject: str) -> bytes:
@@ -49,7 +50,7 @@ def _plain(value: Any) -> Any:
         keys = msgspec.to_builtins(dict.fromkeys(value), str_keys=True, enc_hook=_unwrap)
         if len(keys) < len(value):
             raise ValueError("two keys are the same string")
-        return dict(zip(keys, map(_plain, value.values()), strict=True))
+        return dict(zip(map(as_built_in, keys), map(_plain, value.values()), strict=True))
     if isinstance(value, timedelta):
         return value.total_seconds()
     if dataclasses.is_dataclass(value) or attrs.has(type(value)):
@@ -59,6 +60,8 @@ def _plain(value: Any) -> Any:
 
 
 def _unwrap(value: Any) -> Any:
+    if isinstance(value, str) and is_subclass_without_codec(value):
+        return as_built_in(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if isinstance(value, datetime):  # a subclass, such as `pandas.Timestamp`

@@ -17,7 +17,7 @@ import msgspec
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.tags import escape_json, for_validation
 from graft.plan.types import problems
-from graft.values.encoding import needs_tags, path_as_string
+from graft.values.encoding import needs_tags, string_form
 from graft.worker.failures import StepFailure
 
 EXCERPT_CHARS = 80
@@ -43,7 +43,7 @@ class StoredValue(msgspec.Struct, frozen=True):
 
 MAX_DIGITS = 4300  # Python's limit for integer conversion
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|-?Infinity|NaN|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?')
-_encoder = msgspec.json.Encoder(enc_hook=path_as_string)
+_encoder = msgspec.json.Encoder(enc_hook=string_form)
 _DURATION = re.compile(rb'"-?P[0-9T]')  # msgspec's timedelta format; Graft stores seconds
 
 
@@ -87,7 +87,7 @@ def _checked_json(value: Any, data: bytes) -> bytes:
     _check_keys(value, data)
     if _DURATION.search(data):
         data = _encoder.encode(
-            _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=path_as_string))
+            _in_seconds(msgspec.to_builtins(value, builtin_types=(timedelta,), enc_hook=string_form))
         )
     if b"null" in data and needs_tags(value) and (match := _find(value, _is_not_finite, "", set())):
         raise StepFailure("output_schema", f"the result{match[0]} is not a finite number, which JSON cannot represent")

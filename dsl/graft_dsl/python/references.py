@@ -330,7 +330,7 @@ def simplified(value: Any) -> Any:
     if isinstance(value, (str, PurePath)):
         if _REPR in str(value):
             raise Misuse(f"{RUNTIME_VALUE} cannot be passed to `repr`, even inside a list or dict", _TEMPLATE)
-        return str(value)
+        return str.__str__(str(value))  # An override of `__str__` may return a subclass.
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return int(value) if isinstance(value, int) else float(value)  # strip subclasses
     if class_kind(value.__class__) in ("Decimal", "UUID", "bytes"):

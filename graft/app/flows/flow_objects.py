@@ -22,6 +22,7 @@ from attrs import evolve
 from graft.app.flows.python_flows import flow_builder, inspection, lazy_inspector
 from graft.errors import GraftError
 from graft.plan import Plan, encode
+from graft.plan.corrections import without_corrections
 from graft.syntax_trees import parse_module
 from graft.usercode.by_value.files import targets_in, without_digests
 from graft.usercode.by_value.origins import (
@@ -140,7 +141,8 @@ def base_of(flow: FlowFunction) -> Path:
 
 def changed_tasks(old: Plan, new: Plan) -> list[str] | None:
     """Return the by-value tasks whose code or variables differ, or None if the plans also differ otherwise."""
-    before, after = encode(old).decode(), encode(new).decode()
+    before = encode(without_corrections(old)).decode()
+    after = encode(without_corrections(new)).decode()
     if without_digests(before) != without_digests(after):
         return None
     pairs = zip(targets_in(before), targets_in(after), strict=True)

@@ -178,6 +178,7 @@ def encode_argument(
         return value
     encoder = make_encoder(attempt, pickle=pickle)
     encoder.history_version = history_version
+    encoder.converts_containers = True
     encoder.substitute = substitute or encoder.substitute
     stored = exact_value(value, lambda: encoder)
     for cls in encoder.run_time_classes:
@@ -196,6 +197,7 @@ async def encode_exact(attempt: RunningAttempt, value: Any, *, pickle: bool) -> 
     if is_json(value):
         return value
     encoder = make_encoder(attempt, pickle=pickle)
+    encoder.converts_containers = True
     try:
         stored = await _in_thread(attempt, partial(exact_value, value, lambda: encoder))
     except CodecError as error:

@@ -1,0 +1,39 @@
+"""Comparison of a Python flow's plan with the one that release 0.4 compiled from the same source.
+
+Starting a run again under its id must continue it, even if Graft was upgraded meanwhile. The compiler's output has
+changed in these ways, which such a comparison ignores:
+
+- An unannotated param with the default None has the type `any` instead of `none`.
+- A `check` gets the arguments of its task.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from graft.plan.actions import PythonAction
+from graft.plan.params import Param
+from graft.plan.records import Block, Node, Plan
+
+
+def without_corrections(plan: Plan) -> Plan:
+    """Return a form of `plan` that is only for comparing with the same form of another."""
+    return evolve(plan, blocks=tuple(map(_block, plan.blocks)), hooks=tuple(map(_node, plan.hooks)))
+
+
+def comparable_params(block: Block) -> tuple[Param, ...]:
+    """Return the params of a block as `without_corrections` does."""
+    return tuple(evolve(param, type="any") if param.type == "none" else param for param in block.params)
+
+
+def _block(block: Block) -> Block:
+    nodes = tuple(map(_node, block.nodes))
+    finals = tuple(map(_node, block.finals))
+    return evolve(block, params=comparable_params(block), nodes=nodes, finals=finals)
+
+
+def _node(node: Node) -> Node:
+    check = node.check
+    if check is not None and isinstance(check.action, PythonAction):
+        check = evolve(check, action=evolve(check.action, with_=("dict",)))
+    return evolve(node, check=check)
