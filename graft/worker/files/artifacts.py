@@ -110,7 +110,8 @@ class StepFiles:
         The worker releases `claim`. For `function` and `returned` see `LockRequest`. Raises StepFailure.
         """
         attempt, action = self._attempt, self._attempt.assignment.node.action
-        paths = [*self._artifact_paths(), *(OutputPath(os.getcwd(), name) for name in stored if is_os_safe(name))]
+        paths = [path for locations in self._artifact_paths for path in locations]
+        paths += (OutputPath(os.getcwd(), name) for name in stored if is_os_safe(name))
         output, build_inputs = getattr(action, "output", ""), ""
         if output in ("file", "files") and (
             name := evaluate_path(attempt, getattr(action, "output_path", None), "output_path")
@@ -190,10 +191,17 @@ class StepFiles:
             raise StepFailure("output_schema", title, workspace.read_only_hint)
         return OutputPath(str(directory), name or ".", is_pattern)
 
-    def _artifact_paths(self) -> list[OutputPath]:
+    @cached_property
+    def _artifact_paths(self) -> list[list[OutputPath]]:
+        """The locations in which to search for each pattern in `artifacts`. They are fixed before the step starts."""
         node = self._attempt.assignment.node
         directory = self.locate(evaluate_path(self._attempt, getattr(node.action, "cwd", None), "cwd") or "")
-        return [self._output_path(directory, pattern) for pattern in node.artifacts]
+        directories = [directory]
+        if node.artifacts and node.kind == "python":
+            with suppress(OSError):  # The working directory has been deleted.
+                if Path.cwd() != directory.resolve():
+                    directories.append(Path.cwd())
+        return [list(dict.fromkeys(self._output_path(base, name) for base in directories)) for name in node.artifacts]
 
     # Storing outputs
 
@@ -246,7 +254,7 @@ class StepFiles:
         """Store the files that match `pattern` in the flow's directory, and return their references sorted by name."""
         if pattern is None:
             raise StepFailure("output_schema", '`output = "files"` requires a pattern')
-        return await self._store_matching("output_path", [self._output_path(self._attempt.assignment.base, pattern)])
+        return await self._store_matching("output_path", [[self._output_path(self._attempt.assignment.base, pattern)]])
 
     async def store_artifacts(self) -> None:
         """Store the files that match the node's `artifacts`. Raises StepFailure."""
@@ -257,10 +265,10 @@ class StepFiles:
             raise AttemptLost("shortage", "this member has no directory for artifacts")
         if self.claim is None:  # the step failed before it started
             return
-        stored = await self._store_matching("artifacts", self._artifact_paths())
+        stored = await self._store_matching("artifacts", self._artifact_paths)
         self.artifacts = attempt.redact_result(msgspec.json.encode(stored)) if stored else None
 
-    async def _store_matching(self, key: str, patterns: Sequence[OutputPath]) -> list[dict[str, Any]]:
+    async def _store_matching(self, key: str, patterns: Sequence[Sequence[OutputPath]]) -> list[dict[str, Any]]:
         """Store the files that match `patterns`. `key` names the setting in messages."""
         names = await in_thread(partial(self._matching, key, patterns), AbandonFlag())
         if len(names) > MAX_ARTIFACTS or sum(map(len, names)) > MAX_NAMES:
@@ -274,14 +282,23 @@ class StepFiles:
         except StorageError as error:
             raise storage_failure(self._attempt.assignment.node, error) from None
 
-    def _matching(self, key: str, patterns: Sequence[OutputPath]) -> dict[str, str]:
-        """Return the matching files by name, and log the leftovers and the patterns that match nothing."""
+    def _matching(self, key: str, patterns: Sequence[Sequence[OutputPath]]) -> dict[str, str]:
+        """Return the matching files by name, and log the leftovers and the patterns that match nothing.
+
+        Each pattern has one or more locations. The first in which the run has written a matching file is used.
+        """
         assignment = self._attempt.assignment
         matches, leftovers = dict[str, str](), dict[str, str]()
-        for pattern in patterns:
-            if not (files := pattern.files()):
-                self._attempt.log.note(f"{key}: no file in {pattern.directory} matches {pattern.name}")
-            ignored = self._leftovers(files, is_result=key == "output_path")
+        for locations in patterns:
+            found = [(pattern, files) for pattern in locations if (files := pattern.files())]
+            if not found:
+                directories = " or ".join(pattern.directory for pattern in locations)
+                self._attempt.log.note(f"{key}: no file in {directories} matches {locations[0].name}")
+                continue
+            for pattern, files in found:  # noqa: B007 - the last one counts if all have only leftovers
+                ignored = self._leftovers(files, is_result=key == "output_path")
+                if len(ignored) < len(files):
+                    break
             for file in files:
                 name = file if assignment.workspace.in_scratch(file) else os.path.relpath(file, pattern.directory)
                 name = assignment.workspace.portable_name(name, assignment.base)
