@@ -32,6 +32,7 @@ from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named
+from graft.usercode.check_defaults import with_task_defaults
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.param_validators import ParamValidator
 from graft.usercode.signatures import resolved_signature, signature
@@ -45,6 +46,7 @@ from graft_dsl.python.options import find_unfilled_undo
 from graft_dsl.python.recording import Argument, Recording, recording
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
+from graft_dsl.python.task_defaults import differing_defaults
 
 INHERITED_KEYS: Final = ("resources", "secrets", "defaults", "include")  # of the flow, which its steps refer to
 MAX_CACHED: Final = 1024  # templates
@@ -214,7 +216,8 @@ class _Compilation:
         ]
         plan = compiled.plan
         node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
-        node = evolve(node, check=self._complete(node.check, spec.trees()), undo=self._complete(node.undo, {}))
+        node = evolve(node, check=self._complete_check(node))
+        self._check_undo(node.undo)
         if spec.annotation is not None:
             node = evolve(node, labels=tuple(sorted(dict(node.labels + spec.annotation.labels).items())))
         root = evolve(plan.root, nodes=(node,), outputs=None)
@@ -284,33 +287,73 @@ class _Compilation:
         undo = self._spec.undo
         if undo is None or function is not getattr(undo.function, "function", undo.function):
             return declared
-        # The undo gets its arguments later, and `_complete` checks them. The sub-flow may call the same function as a
+        # The undo gets its arguments later, and `_check_undo` checks them. The sub-flow may call the same function as a
         # step, which needs the types.
         return replace(declared, params=tuple((name, type_, False) for name, type_, _ in declared.params))
 
-    def _complete(self, node: Node | None, offered: dict[str, Tree]) -> Node | None:
-        """Give a check or an undo the `offered` arguments that it names. Raises UsageError if it lacks a required one.
+    # The arguments of the check and the undo. A missing one would otherwise show only during a recovery.
 
-        Otherwise that would show only during a recovery.
-        """
+    def _unfilled(self, node: Node | None) -> tuple[str, dict[str, bool]]:
+        """Return the target of a check or an undo, and whether each parameter without an argument is required."""
         if node is None or not isinstance(node.action, PythonAction) or node.action.target not in self._functions:
-            return node
-        function = self._functions[node.action.target]
+            return "", {}
+        target = node.action.target
+        function = self._functions[target]
         given = {key[1] for key, _ in node.action.with_[1:]}
-        if "__wrapped__" in vars(function) or "0" in given:
-            # Its signature does not tell what it needs.
-            return node
-        params = inspect_function(node.action.target, function).params
-        for name, param in params.items():
-            if param.required and name not in given and name not in offered:
-                problem = f"`{function.__name__}` needs the argument `{name}`, which `{self._spec.name}` lacks"
-                hint = (
-                    "a check can name the step's own parameters and `ctx`; "
-                    "give an undo its arguments: `.undo(function, x)`"
-                )
-                raise UsageError(problem, hint=hint)
-        missing = {name: tree for name, tree in offered.items() if name in params and name not in given}
-        return _with_exact_arguments(node, missing)
+        if "0" in given:  # Its signature does not tell which parameters get the positional arguments.
+            return target, {}
+        is_decorated = "__wrapped__" in vars(function)  # A decorator may supply any of them.
+        params = inspect_function(target, function).params
+        return target, {
+            name: param.required and not is_decorated for name, param in params.items() if name not in given
+        }
+
+    def _check_undo(self, undo: Node | None) -> None:
+        """Raise UsageError if an undo lacks a required argument."""
+        target, unfilled = self._unfilled(undo)
+        for name, is_required in unfilled.items():
+            if is_required:
+                function = self._functions[target].__name__
+                hint = f"an undo does not get the arguments of its step, so pass them: `.undo({function}, {name}=…)`"
+                raise UsageError(f"the undo `{function}` needs the argument `{name}`", hint=hint)
+
+    def _complete_check(self, node: Node) -> Node | None:
+        """Return a step's check with the step's arguments that it names. Raises UsageError if it needs others."""
+        target, unfilled = self._unfilled(node.check)
+        if node.check is None or not unfilled:
+            return node.check
+        spec = self._spec
+        function = self._functions[target]
+        passed = {name: tree for name, tree in spec.trees().items() if name in unfilled}
+        check = _with_exact_arguments(node.check, passed)
+        task = spec.target.function if isinstance(spec.target, Task) and spec.closure is None else None
+        omitted = []
+        for name, is_required in unfilled.items():
+            if name in passed:
+                continue
+            if task is None or name not in parameters_of(task).names:
+                if is_required:
+                    problem = f"`{function.__name__}` needs the argument `{name}`, which `{spec.name}` lacks"
+                    raise UsageError(problem, hint="a check can name the step's own parameters and `ctx`")
+            elif _uses_default(task, name, has_positional="0" in spec.trees()):
+                omitted.append(name)
+            else:
+                problem = f"the check `{function.__name__}` cannot get the argument `{name}` of `{spec.name}`"
+                hint = "pass it to the task by keyword"
+                if is_required:
+                    raise UsageError(problem, hint=hint)
+                self.warnings.append(f"{problem}: {hint}")
+        if task is None or not isinstance(node.action, PythonAction):
+            return check
+        return with_task_defaults(check, node.action.target, list(differing_defaults(task, function, omitted)))
+
+
+def _uses_default(task: Callable[..., Any], name: str, *, has_positional: bool) -> bool:
+    """Return whether a parameter that a call does not name is sure to get the default in the task's signature."""
+    if isinstance(task, type):
+        return False
+    param = inspect.signature(task).parameters[name]
+    return param.default is not param.empty and (not has_positional or param.kind is param.KEYWORD_ONLY)
 
 
 def importable_target(function: Callable[..., Any], base: Path) -> str:

@@ -74,6 +74,7 @@ from graft_dsl.python.recording import (
 from graft_dsl.python.references import Misuse, Reference, fields_of, needs_cast, simplified, tree_of, with_string_keys
 from graft_dsl.python.scope_variables import global_names, resolve_variable
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task, is_table, result_shape
+from graft_dsl.python.task_defaults import differing_defaults
 from graft_dsl.python.unpacking import step_of
 from graft_dsl.python.verbs import ParamKeys
 from graft_dsl.reader.params import NULL
@@ -407,7 +408,8 @@ class _Writer:
             self.places[at] = attrs.evolve(where, argument=name)
             hint, extras = _annotated(hints.get(name, Any))
             table: dict[str, Any] = {}
-            if name in hints or param.default is param.empty:  # otherwise inferred from the default
+            # Any other type is inferred from the default. None says only that the param is optional.
+            if name in hints or param.default is param.empty or param.default is None:
                 table["type"] = _type_value(self.inspection.type_of(hint))
             if param.default is None:
                 table["default"] = NULL
@@ -628,6 +630,8 @@ class _Writer:
                 self.report(warning, at, "warning")
         if isinstance(spec, Configured):
             spec = {"python": spec.target} | {key.rstrip("_"): value for key, value in spec.keywords.items()}
+        if at[-1] == "check" and self.current is not None and self.current.kind == "python":
+            spec = self.with_task_arguments(spec, self.current.payload.function, at)
         if isinstance(spec, AttachedCall):
             table: dict[str, Any] = {"python": self.target(spec.function, at)}
             function = spec.function.function if isinstance(spec.function, Task) else spec.function
@@ -643,6 +647,36 @@ class _Writer:
         if isinstance(spec, Mapping):
             return self.keys(spec, at)
         return self.target(spec, at) if callable(spec) else spec
+
+    def with_task_arguments(self, check: Any, task: Callable[..., Any], at: KeyPath) -> Any:
+        """Return a check, given as a function or a table, with those of its task's arguments that it names."""
+        table = check if isinstance(check, Mapping) else {"python": check}
+        target = table.get("python")
+        function = target.function if isinstance(target, Task) else target
+        given = table.get("with", {})
+        if not (inspect.isfunction(function) and isinstance(given, Mapping)):
+            return check
+        defaults = differing_defaults(task, function, self.param_names(task))
+        arguments = {}
+        for name in self.param_names(function):
+            if name in given:
+                continue
+            if passed := self.passed.get((*at[:-1], "with", name)):
+                arguments[name] = passed.value
+            elif name in defaults and self.is_literal(defaults[name]):
+                arguments[name] = defaults[name]
+            elif name in defaults:
+                text = f"the check `{function.__name__}` does not get the task's default for `{name}`"
+                hint = "a DAG cannot store that value, so give the check's parameter the same default"
+                self.report(Misuse(text, hint, code="GR604"), at, "warning")
+        return {**table, "with": {**given, **arguments}} if arguments else check
+
+    def is_literal(self, value: Any) -> bool:
+        try:
+            self.data(value, is_template=False)
+        except Misuse:
+            return False
+        return True
 
     def param_names(self, function: Any) -> list[str]:
         return [name for name, *_ in self.inspection.signature_of(function).params]

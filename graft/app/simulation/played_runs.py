@@ -274,8 +274,13 @@ class PlayedWorld(CaseWorld):
         )
         attempt = InlineAttempt(assignment, attempt.open_stream()) if is_real else attempt
         mocked.heartbeat_value = lambda: attempt.heartbeat_value
+
+        def resolve_task(target: str) -> PythonFunction:
+            return self._program.resolve(evolve(node, action=PythonAction(target)), base)
+
+        bind = partial(bind_arguments, attempt, action, function, resolve_task)
         try:  # twice, because the function may mutate its arguments
-            (recorded, _), (bound, context) = (run_inline(bind_arguments(attempt, action, function)) for _ in "ab")
+            (recorded, _), (bound, context) = (run_inline(bind()) for _ in "ab")
         except StepFailure:
             if is_real or callable(mock):
                 raise

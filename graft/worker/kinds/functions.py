@@ -19,6 +19,7 @@ from graft.plan.actions import PythonAction
 from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.by_value.run_copies import copy_for_run
+from graft.usercode.check_defaults import task_defaults
 from graft.usercode.loaded_modules import unload_if_changed
 from graft.usercode.path_prediction import (
     PathPrediction,
@@ -36,6 +37,7 @@ from graft.worker.cache.retained_reads import (
     watch_variables,
 )
 from graft.worker.cache.source_history import record_step
+from graft.worker.code_provider import Resolver
 from graft.worker.debugging.breakpoints import post_mortem
 from graft.worker.failures import AttemptLost, StepFailure, StepSkipped
 from graft.worker.hosts.run_directory import NEEDS_NEW_HOST
@@ -51,7 +53,7 @@ from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.process_state import guard_shared_state, hook_variables
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
 from graft.worker.python.thread_slots import ThreadSlot
-from graft.worker.python.typed_values import encode_exact, encode_typed, with_decoder
+from graft.worker.python.typed_values import encode_exact, encode_typed, warn_once, with_decoder
 from graft.worker.results import StoredValue
 
 if TYPE_CHECKING:
@@ -63,6 +65,10 @@ MAX_SEEN_RUNS = 1000
 POLL_SECONDS = 0.01  # between checks of a stopped function's thread
 FORK_EXIT_CODE = 70  # EX_SOFTWARE of sysexits.h
 THREAD_ABANDONED = "the step was stopped, but its thread cannot be interrupted and runs until the function returns"
+PROCESS_IGNORED = (
+    '`executor="process"` has no effect on an `async def`, which shares a process with other steps; '
+    'make the task a `def`, or else remove the option or set it to "thread"'
+)
 
 
 def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFunction:
@@ -122,6 +128,13 @@ async def _run_task(attempt: RunningAttempt, action: PythonAction, function: Pyt
     if _needs_process(attempt, function):
         resources.output_capture.detach(step)
         return await _run_isolated(attempt)
+    if (
+        function.is_async
+        and action.isolation == "process"
+        and action.role != "inline"
+        and not resources.settings.is_job
+    ):
+        warn_once(attempt, PROCESS_IGNORED, subject=f"executor of {action.target}")
     hook_libraries()
     await record_native_opens(step, function)
     step.is_called = True
@@ -236,9 +249,12 @@ async def unpack_result(attempt: RunningAttempt, function: PythonFunction, resul
 
 
 async def bind_arguments(
-    attempt: RunningAttempt, action: PythonAction, function: PythonFunction
+    attempt: RunningAttempt, action: PythonAction, function: PythonFunction, resolve_task: Resolver | None = None
 ) -> tuple[dict[str, Any], Context | None]:
-    """Return the bound arguments and the context for a call. Raises StepFailure."""
+    """Return the bound arguments and the context for a call. Raises StepFailure.
+
+    `resolve_task` finds the task of a check, for a caller that does not import code as a worker does.
+    """
     arguments = attempt.evaluate(action.with_)
     is_exact = action.role == "call" and function.config is None
     if arguments:
@@ -254,6 +270,9 @@ async def bind_arguments(
             else partial(function.bind, arguments, secret, state, constructed)
         )
         bound = await with_decoder(attempt, [arguments, state], bind)
+        if is_exact and attempt.assignment.is_check:
+            in_worker = partial(resolve_target, attempt) if attempt.resources.code.app_code is None else resolver
+            bound |= task_defaults(attempt.assignment.node, resolve_task or in_worker)
     except ArgumentProblem as problem:
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None

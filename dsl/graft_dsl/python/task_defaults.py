@@ -1,0 +1,32 @@
+"""The default arguments of a task that have to be passed to its `check`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Collection
+from typing import Any
+
+
+def differing_defaults(task: Callable[..., Any], check: Callable[..., Any], names: Collection[str]) -> dict[str, Any]:
+    """Return a task's defaults for the parameters in `names`, except those that its check has itself."""
+    own = _defaults_of(check)
+    return {
+        name: default
+        for name, default in _defaults_of(task).items()
+        if name in names and not (name in own and _is_same(own[name], default))
+    }
+
+
+def _defaults_of(function: Callable[..., Any]) -> dict[str, Any]:
+    if isinstance(function, type):  # The parameters of a class node are the fields of its `config`.
+        return {}
+    try:
+        params = inspect.signature(function).parameters
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return {}
+    return {name: param.default for name, param in params.items() if param.default is not param.empty}
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    is_comparable = type(first) is type(second) and isinstance(first, (str, bytes, int, float))
+    return first is second or (is_comparable and first == second)
