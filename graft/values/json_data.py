@@ -50,7 +50,7 @@ def _plain(value: Any) -> Any:
         keys = msgspec.to_builtins(dict.fromkeys(value), str_keys=True, enc_hook=_unwrap)
         if len(keys) < len(value):
             raise ValueError("two keys are the same string")
-        return dict(zip(map(as_built_in, keys), map(_plain, value.values()), strict=True))
+        return dict(zip(keys, map(_plain, value.values()), strict=True))
     if isinstance(value, timedelta):
         return value.total_seconds()
     if dataclasses.is_dataclass(value) or attrs.has(type(value)):
