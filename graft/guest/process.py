@@ -22,7 +22,7 @@ from graft.async_flows.execution import Execution
 from graft.errors import UsageError
 from graft.guest.calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
 from graft.guest.invocation import AroundStep, Invocation
-from graft.guest.logs import log_failure, log_warning
+from graft.guest.logs import FailedScopes, log_failure, log_warning
 from graft.guest.refusals import check_node
 from graft.guest.targets import APP_MODULE, Targets
 from graft.ids import KeyParts
@@ -51,6 +51,7 @@ from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections
 from graft.worker.python.current_step import PythonStep, StepRun, current
 from graft.worker.python.exceptions import classify_exception
+from graft.worker.python.sentry_scopes import isolate_scopes
 from graft.worker.python.thread_slots import ThreadSlot
 from graft_dsl.python.steps import FlowFunction
 
@@ -79,6 +80,7 @@ class GuestProcess:
         self._guest = guest
         self.app_code = Targets(guest.flows)
         self._is_closing = False
+        self._failed_scopes = FailedScopes()
 
         # The app's loop under the name of its library. For the other library, Graft provides one.
         self._loops: dict[str, EventLoop] = {"trio": TrioLoop(trio.lowlevel.current_trio_token())}
@@ -101,6 +103,7 @@ class GuestProcess:
 
     async def admit(self, attempt: RunningAttempt) -> None:
         given = attempt.assignment
+        isolate_scopes(given)
         settle = attempt.settle
         attempt.assignment = replace(given, base=self._guest.directory / given.base)
         attempt.settle = lambda _, outcome: settle(given, outcome)
@@ -146,6 +149,7 @@ class GuestProcess:
 
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
         await log_warning(attempt)
+        self._failed_scopes.pass_on(attempt, outcome)
         await log_failure(attempt, outcome, self._guest.release)
 
     async def _run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:

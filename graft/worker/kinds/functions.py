@@ -52,6 +52,7 @@ from graft.worker.python.exceptions import as_raised, classify_exception, to_fai
 from graft.worker.python.library_hooks import hook_libraries
 from graft.worker.python.process_state import guard_shared_state, hook_variables
 from graft.worker.python.result_checks import check_handoffs, check_uses, constructed_arguments, handoff_losses
+from graft.worker.python.sentry_scopes import isolate_scopes
 from graft.worker.python.thread_slots import ThreadSlot
 from graft.worker.python.typed_values import encode_exact, encode_typed, warn_once, with_decoder
 from graft.worker.results import StoredValue
@@ -91,6 +92,7 @@ def load_function(attempt: RunningAttempt, action: PythonAction) -> PythonFuncti
     base = attempt.assignment.base
     with process_state.importing(action.target, base), import_context.importing(base):
         function = resolve_target(attempt, action.target)
+    isolate_scopes(attempt.assignment)
     watch_variables(attempt.python_step, function)
     if workspace.is_shared and action.role == "task":  # an async flow is upgraded by a replay
         record_step(function, attempt.assignment.base, attempt.assignment.run_id, attempt.assignment.path)
