@@ -15,6 +15,7 @@ from typing import Any, Final
 from graft.app.location import Location
 from graft.errors import GraftError, UsageError
 from graft.sdk.processes import EngineProcess, engines, notify
+from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
 
 MAX_ENGINES: Final = 3  # that may exit during one call
@@ -41,6 +42,7 @@ async def call(
 
     If the engine or the owner of the data directory exits, the call is repeated with the current state of `arguments`.
     """
+    check_not_simulated(location)
     tried: list[EngineProcess] = []
     shutdowns = engines.shutdowns
     while True:
@@ -68,6 +70,7 @@ async def call(
 
 def post(location: Location, method: str, *arguments: Any) -> None:
     """Call a method without waiting for it."""
+    check_not_simulated(location)
     engines.submit(location, pickle.dumps((method, arguments)), lambda reply: None)
 
 

@@ -38,7 +38,9 @@ from graft.sdk.loading import Flow, LoadedFlow, load_flow
 from graft.sdk.messages import AliasStart, Program
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
+from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
+from graft.sim.active import simulations
 from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
@@ -402,6 +404,7 @@ async def _load(
     `is_awaited` is True if the caller waits for the run to finish, in which case a step may use any location.
     """
     location = locate(flow, given)
+    check_not_simulated(location)
     if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data) or calling_run()):  # noqa: ASYNC240
         from graft.app.flows.loading import is_deployed_name
 
@@ -502,6 +505,9 @@ async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
 async def _start(
     waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
 ) -> AsyncRun:
+    if simulations and is_simulated(location := locate(_resolve_name(flow, given), given)):
+        check_caller()
+        return AsyncRun(start_simulated(flow, params or {}, name, given), location, None, waiter)
     handle, submit = await _prepare(waiter, flow, params, name, given, executor)
     await submit()
     return handle

@@ -20,6 +20,7 @@ from graft.namespaces import namespace_of, unqualified
 from graft.sdk.apps import apps_at, entered_apps, in_namespace, search_locations
 from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import call
+from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
 from graft.worker.python.current_step import StepRun, calling_run
 
@@ -70,6 +71,7 @@ def _app_location(run: StepRun) -> Location | None:
 
 
 async def _has_run(waiter: Waiter, location: Location, run: StepRun) -> bool:
+    check_not_simulated(location)
     # Asking a data directory would create it.
     if not (location.is_remote or os.path.isdir(location.data)):  # noqa: ASYNC240 - one stat
         return False

@@ -236,7 +236,7 @@ class Sandbox(ExitStack):
 
     def block(self, step: str, operation: str, hint: str) -> NoReturn:
         """Record a violation by the calling code, and raise `OperationBlocked` in it."""
-        message = f"{_call_site()} {operation}"
+        message = f"{call_site()} {operation}"
         self.violation = self.violation or NotSimulated(step, message, hint)
         raise OperationBlocked(message)
 
@@ -320,6 +320,12 @@ def unconfined() -> AbstractContextManager[None]:
     return _confined(None)
 
 
+def block_if_confined(operation: str, hint: str) -> None:
+    """Block an operation of the calling code, if that runs in a sandbox."""
+    if (confinement := _context.get()) is not None:
+        confinement.sandbox.block(confinement.step, operation, hint)
+
+
 def current_call() -> TaskCall | None:
     confinement = _context.get()
     return None if confinement is None else confinement.call
@@ -341,10 +347,10 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
         confinement.check(event, args)
 
 
-def _call_site() -> str:
+def call_site(default: str = "its function") -> str:
     """Name the innermost line of the user's code."""
     sites = (f"{frame.f_globals.get('__name__')}, line {frame.f_lineno}," for frame in user_frames())
-    return next(sites, "its function")
+    return next(sites, default)
 
 
 # Operations without audit events

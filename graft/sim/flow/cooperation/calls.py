@@ -52,6 +52,7 @@ class CallObserver:
         mailboxes: Those to which a run has sent a message, or tried to.
         missing: The path of the first call that has not found each run or flow.
         awaited: The ids of the runs whose failure a flow has received.
+        pending_starts: The ids of the runs that tasks have started, and that the cluster has yet to create.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class CallObserver:
         self.mailboxes = set[Mailbox]()
         self.missing: dict[Missing, str] = {}
         self.awaited = set[str]()
+        self.pending_starts = set[str]()
         # The flow time until which each call is held back, by its path.
         self._due_us: dict[str, int] = {}
 
@@ -78,7 +80,7 @@ class CallObserver:
                 return prepare(effect, action)
             self.is_active = True
             path = self._cluster.step_path(member, effect.key)
-            if self._is_held_back(path):
+            if self._is_held_back(path) or self.pending_starts:
                 return None
             command = prepare(effect, action)
             if command is not None:

@@ -37,12 +37,14 @@ from graft.plan.sim_settings import (
 )
 from graft.plan.validators import is_validator
 from graft.service.queries.waits import WaitInspector
+from graft.sim.active import simulations
 from graft.sim.faults import Fault, PowerOff
 from graft.sim.flow.advice import Symptom, SymptomLog
 from graft.sim.flow.cluster import MAX_EVENTS, FlowCluster
 from graft.sim.flow.cooperation.calls import REORDERED, CallObserver, Mailbox
 from graft.sim.flow.cooperation.coordinator import Coordinator
 from graft.sim.flow.cooperation.interaction import Interactions
+from graft.sim.flow.cooperation.library_calls import LibraryCalls
 from graft.sim.flow.cooperation.outside_signals import OutsideSignals
 from graft.sim.flow.cooperation.waits import WaitGraph
 from graft.sim.flow.coverage import FlowCoverage, Gap
@@ -171,6 +173,7 @@ class FlowWorld:
         calls = CallObserver(self.cluster, scenario.programs, main_ids, self.vary)
         signals = OutsideSignals(calls, scenario.mailboxes | self.trial.mailboxes, main_ids)
         self.others = Coordinator(self.cluster, scenario.simulation, calls, signals, self.checker.locations)
+        self.library = LibraryCalls(self.cluster, calls, scenario.program)
         self.interactions = Interactions()
         self.awaited_signals = dict[str, set[int]]()  # the runs that waited, by name; a request's has its prefix
         self.max_late_timers: float = MAX_LATE_TIMERS
@@ -614,7 +617,12 @@ class FlowWorld:
         with ExitStack() as cleanup:
             if self.steps.functions is not None:
                 cleanup.callback(self.steps.functions.close)
-            return self._simulate()
+            simulations.append(self.library)
+            cleanup.callback(simulations.remove, self.library)
+            result = self._simulate()
+        if self.library.refusal is not None:
+            raise self.library.refusal
+        return result
 
     def _simulate(self) -> FlowResult:
         try:
@@ -706,7 +714,8 @@ class FlowWorld:
 
     def _poll(self) -> None:
         """Detect completion or deadlock, and skip idle time."""
-        is_busy = self.steps.running or self._regions.active
+        self.library.submit_starts()
+        is_busy = self.steps.running or self._regions.active or self.others.calls.pending_starts
         if self.steps.functions is not None and self.steps.functions.rounds > self.scenario.max_rounds:
             self._stop_endless_flow()
         if self.others.signals.mistakes and not self.is_abandoned:
