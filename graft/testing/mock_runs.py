@@ -25,6 +25,7 @@ from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
 from graft.sim.flow.runs import SimulatedRun
+from graft.testing import _INHERITED_ENVIRONMENT
 
 
 class _Source(NamedTuple):
@@ -190,6 +191,7 @@ def play(
         deployed=deployed,
         seed=seed,
         allow_failed_runs=allow_failed_runs,
+        inherited=_INHERITED_ENVIRONMENT,
     )
     world, result = play_flow(flow, options, caller)
     played_others = tuple(_played_run(None, world, result, run) for run in world.others.runs.values())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from graft.app.analysis.plan_diff import plan_lines
 from graft.app.flows.loading import compile_flow
+from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.app.simulation.mocked_flows import NamedFlow
 from graft.plan.validators import without_validators
 
@@ -20,4 +21,5 @@ def plan_text(flow: NamedFlow) -> str:
     Raises:
         InvalidFlow: If the flow does not compile.
     """
-    return "\n".join(plan_lines(without_validators(compile_flow(str(flow), allow_outside=True).plan))) + "\n"
+    compiled = call_isolated(services_to_hide(str(flow)), lambda: compile_flow(str(flow), allow_outside=True))
+    return "\n".join(plan_lines(without_validators(compiled.plan))) + "\n"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 
 from graft.app.simulation.declarations import declared_services
+from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.errors import UsageError
 from graft.sim.flow.exploration import fault_points, named_trial
 from graft.sim.flow.faults import RunProfile
@@ -41,7 +43,8 @@ class FaultPlan:
             AssertionError: If an invariant is violated. The message includes the trace.
         """
         simulator = self._tested.simulator
-        result = simulator.replay(named_trial(simulator, self.faults))
+        trial = named_trial(simulator, self.faults)
+        result = call_isolated(services_to_hide(self._tested.flow), partial(simulator.replay, trial))
         if result.findings:
             raise self._tested.failure(result, result.findings[0], explore=True)
         return result
@@ -77,7 +80,8 @@ def fault_plans(
             f"`fault_plans` runs in the test process, which has no servers for the [sim.services] of {flow}",
             hint='use `simulate`, or pass tier="core" to mock all tasks',
         )
-    tested = TestedFlow.of(flow, members, faults, tier, unattended=unattended)
+    load = partial(TestedFlow.of, flow, members, faults, tier, unattended=unattended)
+    tested = call_isolated(services_to_hide(str(flow)), load)
     if notice := tested.exposure():
         report_notice(notice)
 

@@ -18,6 +18,7 @@ from attrs import define, evolve, field, frozen
 from graft.app.flows.loading import compile_flow
 from graft.app.simulation.advice import advise, explain_errors, explain_finding
 from graft.app.simulation.declarations import check_services, declared_services
+from graft.app.simulation.isolation import isolated, services_to_hide
 from graft.app.simulation.mocked_flows import NamedFlow
 from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import apply_mocks, load_mocks
@@ -272,7 +273,8 @@ class _Sweep:
             imported: Receives the project's files that the compiler imports, which it does in a fork.
         """
         try:
-            tested = TestedFlow.of(
+            load = partial(
+                TestedFlow.of,
                 self.flow,
                 self.members,
                 self.faults,
@@ -282,7 +284,7 @@ class _Sweep:
                 real=self.real,
                 imported=imported,
             )
-            with closing(tested.simulator):
+            with isolated(services_to_hide(self.flow), load) as (tested, _), closing(tested.simulator):
                 if notice := tested.exposure():
                     report(notice)
                 sweep = self._simulate(tested, iter(next_seed, None), check)

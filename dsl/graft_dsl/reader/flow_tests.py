@@ -76,6 +76,7 @@ class FlowCase:
     name: str
     compiled: Compiled
     expected: Expectation
+    flow: str = ""  # the FLOW argument that was compiled
 
 
 def read_flow_tests(path: Path, compile_flow: CompileFlow, named: str = "") -> list[FlowCase]:
@@ -94,7 +95,7 @@ def read_flow_tests(path: Path, compile_flow: CompileFlow, named: str = "") -> l
     diagnostics = dict.fromkeys(report.diagnostics())
     for name, (table, expected) in tests.items() if flow else ():
         try:
-            cases.append(FlowCase(name, compile_flow(flow, _splice(source, name, table)), expected))
+            cases.append(FlowCase(name, compile_flow(flow, _splice(source, name, table)), expected, flow))
         except InvalidFlow as error:
             diagnostics |= {diagnostic: None for diagnostic in error.diagnostics if isinstance(diagnostic, Diagnostic)}
     if any(diagnostic.severity == "error" for diagnostic in diagnostics):

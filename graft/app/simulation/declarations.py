@@ -55,13 +55,21 @@ def check_services(flow: str, compiled: Services) -> None:
         raise UsageError(f"the service {variable} must be declared literally in the file of {flow}", hint=LITERAL_HINT)
 
 
+def services_in_environment() -> Services:
+    """Return the variables that hold the URL of a service."""
+    return tuple(
+        (name, "redis" if "redis" in scheme[0] else "postgresql")
+        for name, value in sorted(os.environ.items())
+        if is_service_variable(name) and (scheme := _SERVICE_SCHEME.match(value))
+    )
+
+
 def _probe(flow: str) -> Services:
     # The declaration could name any variable that holds the URL of a service.
-    hidden = {
-        name: f"unix://{UNREACHABLE}" if "redis" in scheme[0] else f"{scheme[0]}:///none?host={UNREACHABLE}"
-        for name, value in os.environ.items()
-        if is_service_variable(name) and (scheme := _SERVICE_SCHEME.match(value))
-    }
+    hidden = {}
+    for name, kind in services_in_environment():
+        scheme = os.environ[name].partition(":")[0]
+        hidden[name] = f"unix://{UNREACHABLE}" if kind == "redis" else f"{scheme}:///none?host={UNREACHABLE}"
     command = [sys.executable, "-P", "-c", _PROBE, flow, json.dumps(sys.path)]
     probe = subprocess.run(command, env=os.environ | hidden, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     result = json.loads(probe.stdout or "{}")

@@ -15,7 +15,7 @@ from contextlib import closing
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 from attrs import Factory, evolve, frozen
 
@@ -25,6 +25,7 @@ from graft.app.flows.flow_environments import is_command_line, restart_command
 from graft.app.flows.loading import ALLOW_OUTSIDE, compile_flow
 from graft.app.simulation.advice import advise, advise_on_run, explain_coverage, explain_errors, explain_finding
 from graft.app.simulation.declarations import check_services, declared_services, declares_real_tasks
+from graft.app.simulation.isolation import isolated, services_to_hide
 from graft.app.simulation.other_flows import with_other_flows
 from graft.app.simulation.recorded_mocks import RecordedMocks, apply_mocks
 from graft.errors import UsageError
@@ -224,7 +225,7 @@ def simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
         return _simulate(flow, options, reporter)
 
 
-def _restart_for_real_tasks() -> None:
+def _restart_for_real_tasks() -> NoReturn:
     """Restart the command with a fixed hash seed, so that a replay iterates over sets in the same order."""
     restart_command(sys.executable, {**os.environb, _HAS_REAL_TASKS: b"1", _HASH_SEED: fixed_hash_seed()})
 
@@ -236,13 +237,16 @@ def fixed_hash_seed() -> bytes:
 
 
 def _simulate(flow: str, options: SimulationOptions, reporter: Reporter) -> int:
-    compiled = compile_flow(flow, allow_outside=options.allow_outside)
-    if compiled.simulation.real_steps and options.tier != CORE and scratch_root() is None and is_command_line():
-        _restart_for_real_tasks()  # its modules may hold real files
-    if scratch_root() is not None:
-        check_services(flow, compiled.simulation.environment.services)
-    with explain_errors(compiled.declared):
-        return _simulate_compiled(flow, compiled, options, reporter)
+    load = partial(compile_flow, flow, allow_outside=options.allow_outside)
+    with isolated(services_to_hide(flow), load) as (compiled, _):
+        is_confined = scratch_root() is not None
+        has_real_tasks = compiled.simulation.real_steps and options.tier != CORE
+        if is_confined:
+            check_services(flow, compiled.simulation.environment.services)
+        if is_confined or not (has_real_tasks and is_command_line()):
+            with explain_errors(compiled.declared):
+                return _simulate_compiled(flow, compiled, options, reporter)
+    _restart_for_real_tasks()  # its modules may hold real files
 
 
 def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions, reporter: Reporter) -> int:

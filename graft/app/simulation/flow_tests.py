@@ -3,29 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from graft.app.flows.loading import compile_flow
+from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.app.simulation.mocked_flows import run_mocked
 from graft.plan import Node
 from graft.plan.joins import DEFAULT_JOIN
 from graft.sim.flow.cases import CaseResult, StepEnd
 from graft.sim.flow.invariants import PlannedStep
 from graft.sim.flow.steps import known_name
+from graft_dsl import Compiled
 from graft_dsl.reader.flow_tests import FlowCase, read_flow_tests
+from graft_dsl.reader.sim_override import SimOverride
 
 WHEN = "`when` said no"
 
 
 def read_cases(path: Path, named: str = "", *, allow_outside: bool) -> list[FlowCase]:
     """Load a test file. Raises InvalidFlow for errors in it or its flow, and UsageError if the flow is missing."""
-    return read_flow_tests(
-        path, lambda flow, splice: compile_flow(flow, splice=splice, allow_outside=allow_outside), named
-    )
+
+    def compile_case(flow: str, splice: SimOverride | None) -> Compiled:
+        load = partial(compile_flow, flow, splice=splice, allow_outside=allow_outside)
+        return call_isolated(services_to_hide(flow), load)
+
+    return read_flow_tests(path, compile_case, named)
 
 
 def run_flow_case(case: FlowCase) -> CaseResult:
-    return run_mocked(case.compiled, case.expected)
+    return call_isolated(services_to_hide(case.flow), partial(run_mocked, case.compiled, case.expected))
 
 
 def coverage_gaps(runs: Sequence[Mapping[str, StepEnd]], planned: Mapping[str, PlannedStep]) -> Iterator[str]:

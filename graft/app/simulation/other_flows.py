@@ -11,8 +11,13 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.app.flows.loading import compile_flow
 from graft.app.flows.python_flows import python_target
-from graft.errors import InvalidFlow, UsageError
+from graft.app.simulation.isolation import services_to_hide
+from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.sim_settings import OtherFlow, Simulation
+from graft.sim.full.protection import scratch_root
+from graft.sim.services.decoys import decoys
+from graft.sim.services.servers import provided_services
+from graft_dsl import Compiled
 from graft_dsl.python.steps import FlowFunction
 
 
@@ -40,7 +45,7 @@ def with_other_flows(simulation: Simulation) -> Simulation:
         if reference in flows:
             continue
         try:
-            compiled = compile_flow(_locate(reference, simulation.base), allow_outside=True)
+            compiled = compile_other_flow(_locate(reference, simulation.base))
         except InvalidFlow:
             raise
         except UsageError as error:
@@ -49,6 +54,25 @@ def with_other_flows(simulation: Simulation) -> Simulation:
     if simulation.has_real_steps:
         _check_services(simulation, flows)
     return evolve(simulation, flows=flows)
+
+
+def compile_other_flow(flow: str) -> Compiled:
+    """Compile a flow besides the simulated one. Its import may connect only to the servers that are running."""
+    services = dict(set(services_to_hide(flow)) - set(provided_services()))
+    if not services or scratch_root() is not None:
+        return compile_flow(flow, allow_outside=True)
+    with decoys(tuple(services.items())) as contacted:
+        try:
+            compiled = compile_flow(flow, allow_outside=True)
+        except GraftError:
+            if not contacted:
+                raise
+    if contacted:
+        raise UsageError(
+            f"{flow} connects to {min(contacted)} when it is imported, but the simulated flow does not",
+            hint="declare that in the simulated flow's [sim.services], and import this module in its own",
+        )
+    return compiled
 
 
 def _check_services(simulation: Simulation, flows: Mapping[str, OtherFlow]) -> None:

@@ -27,11 +27,12 @@ from msgspec.structs import replace
 
 from graft.app.analysis.suggestions import closest
 from graft.app.flows.flow_objects import base_of, compile_in_process
-from graft.app.flows.loading import compile_flow
 from graft.app.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
+from graft.app.simulation.isolation import isolated, services_to_hide
 from graft.app.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
-from graft.app.simulation.other_flows import OtherRun, with_other_flows
+from graft.app.simulation.other_flows import OtherRun, compile_other_flow, with_other_flows
 from graft.app.simulation.scripted_answers import Answer, Approval, Duration, ScriptedAnswers, microseconds
+from graft.app.simulation.service_literals import valid_services
 from graft.async_flows.exceptions import StepFailed, from_record
 from graft.async_flows.values.flow_values import restore_flow_result
 from graft.engine import Applied
@@ -43,7 +44,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.calls import REQUEST_PREFIX, is_async, needs_coroutine
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.peers import ALIAS_PREFIX
-from graft.plan.sim_settings import Expectation, OtherFlow, OtherRunSpec, Simulation
+from graft.plan.sim_settings import Expectation, OtherFlow, OtherRunSpec, Services, Simulation
 from graft.plan.validators import is_validator, without_validators
 from graft.sim.flow.cases import CaseResult, CaseWorld, finish_case, prepare_case
 from graft.sim.flow.cooperation.calls import Missing
@@ -455,6 +456,7 @@ class PlayOptions:
     deployed: Sequence[NamedFlow] | None
     seed: int
     allow_failed_runs: bool
+    inherited: Mapping[str, str]  # the environment before any test changed it
 
 
 def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tuple[PlayedWorld, CaseResult]:
@@ -463,13 +465,21 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
         raise UsageError(f"invalid seed: {options.seed!r}", hint="pass an integer from 0 up")
     answers = None if options.answers is None else ScriptedAnswers(options.answers)
     program = Program()
-    scenario, is_in_process = _prepare(flow, options, caller, program)
-    with TemporaryDirectory(prefix="graft-play-") as scratch:
+    with (
+        isolated(_real_services(flow, options), partial(_prepare, flow, options, caller, program)) as prepared,
+        TemporaryDirectory(prefix="graft-play-") as scratch,
+    ):
+        scenario, is_in_process = prepared.value
         world = PlayedWorld(scenario, program, options, answers, is_in_process=is_in_process, scratch=scratch)
         if options.until is not None:
             world.max_flow_us = microseconds(options.until)
             world.max_late_timers = math.inf
         result = finish_case(world, Expectation())
+    if prepared.contacted and (options.real or world.latest.status != "succeeded"):
+        raise UsageError(
+            f"a task connects to {min(prepared.contacted)}, a service of the flow that the test has not provided",
+            hint="change that variable to a test database, as with `monkeypatch.setenv`, or mock the task",
+        )
     if world.failure is not None:
         raise world.failure
     for finding in (finding for finding in result.run.findings if finding.rule == "internal"):
@@ -482,6 +492,16 @@ def play_flow(flow: NamedFlow, options: PlayOptions, caller: CallingLine) -> tup
         for answer in (answer for answer in answers.all if isinstance(answer, Approval)):
             world.check_name(answer.name)
     return world, result
+
+
+def _real_services(flow: NamedFlow, options: PlayOptions) -> Services:
+    """Return the services of a flow, except those whose variables the test has changed."""
+    if isinstance(flow, FlowFunction):
+        settings = flow.options().get("sim")
+        services = valid_services(settings.get("services") if isinstance(settings, Mapping) else None)
+    else:
+        services = services_to_hide(str(flow))
+    return tuple((name, kind) for name, kind in services if os.environ.get(name) == options.inherited.get(name))
 
 
 def _prepare(flow: NamedFlow, options: PlayOptions, caller: CallingLine, program: Program) -> tuple[Scenario, bool]:
@@ -511,7 +531,7 @@ def _with_supplied(simulation: Simulation, options: PlayOptions, program: Progra
             key = program.target_of(flow)
         else:
             key = str(flow)
-            compiled = compile_flow(key, allow_outside=True)
+            compiled = compile_other_flow(key)
         flows[key] = OtherFlow(compiled.plan, compiled.simulation)
         return key
 

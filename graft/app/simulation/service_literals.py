@@ -12,7 +12,9 @@ from attrs import frozen
 
 from graft.app.flows.loading import find_flow
 from graft.app.flows.python_flows import python_target
+from graft.errors import UsageError
 from graft.plan.sim_settings import SERVICES, Services, is_service_variable
+from graft.platform.files import read_file
 from graft.syntax_trees import parse_module
 from graft.usercode.importer import source_of
 
@@ -23,21 +25,50 @@ class _Computed(Exception):
     """The source does not show a value."""
 
 
+class _ComputedSettings(_Computed):
+    """The source has `sim` settings, but does not show their services."""
+
+
 def read_services(flow: str) -> Services | None:
     """Return the services that a flow's source declares, or None if only running it would tell.
 
     Whatever is invalid counts as undeclared, and is left for the compiler to report. Raises `UsageError`.
     """
     try:
-        if (target := python_target(flow)) is None:
-            declared = tomli.loads(find_flow(flow).read_text("utf-8-sig")).get("sim", {}).get("services", {})
-        else:
-            declared = _Module.load(target.module, target.base.resolve()).find_services(target.name)
-        pairs = [(variable, kind) for variable, kind in declared.items() if kind in SERVICES]
+        return _read(flow, is_whole_module=False)
     except _Computed:
         return None
+
+
+def read_services_of_module(flow: str) -> Services | None:
+    """Return the services of a flow and of the others in its module, or None if one computes its `sim` settings."""
+    services: dict[str, str] = {}
+    for is_whole_module in (True, False):  # The flow itself may be imported from another module.
+        try:
+            services.update(_read(flow, is_whole_module=is_whole_module))
+        except _ComputedSettings:
+            return None
+        except (_Computed, UsageError):  # Its definition cannot be found.
+            continue
+    return tuple(sorted(services.items()))
+
+
+def _read(flow: str, *, is_whole_module: bool) -> Services:
+    try:
+        if (target := python_target(flow)) is None:
+            declared = tomli.loads(read_file(find_flow(flow)).decode("utf-8-sig")).get("sim", {}).get("services", {})
+        else:
+            module = _Module.load(target.module, target.base.resolve())
+            declared = module.find_services("" if is_whole_module else target.name)
     except (OSError, SyntaxError, ValueError, AttributeError, RecursionError):
         return ()
+    return valid_services(declared)
+
+
+def valid_services(declared: object) -> Services:
+    """Return the valid entries of a `services` table."""
+    entries = declared.items() if isinstance(declared, Mapping) else ()
+    pairs = [(str(variable), kind) for variable, kind in entries if kind in SERVICES]
     return tuple(sorted((variable, kind) for variable, kind in pairs if is_service_variable(variable)))
 
 
@@ -65,7 +96,10 @@ class _Module:
         services: dict[str, Any] = {}
         for node in (node for root in roots for node in ast.walk(root)):
             if isinstance(node, ast.keyword) and node.arg == "sim":
-                services |= module._read_services(node.value)
+                try:
+                    services |= module._read_services(node.value)
+                except _Computed:
+                    raise _ComputedSettings from None
         return services
 
     def _read_services(self, settings: ast.AST) -> dict[str, Any]:

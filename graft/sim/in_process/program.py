@@ -24,6 +24,7 @@ from graft.plan.types import problems
 from graft.sim.flow.cooperation.supplied import without_secrets
 from graft.sim.in_process.examples import example_of, json_form
 from graft.sim.in_process.reachable import reachable_tasks
+from graft.sim.services.proxy import start_proxy
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, import_target
 from graft.usercode.source_tracking import is_project_code
@@ -105,6 +106,7 @@ class Program:
 
     def _import(self, target: str, base: Path) -> Any:
         base = base.resolve()
+        start_proxy()  # If servers are provided, a worker of `--jobs` needs its own databases.
         with self.importing(target):
             try:
                 return import_target(target, base)

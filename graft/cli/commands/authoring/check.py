@@ -13,6 +13,7 @@ from graft.api import exit_codes
 from graft.app.flows.executors import executor_warnings
 from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings
 from graft.app.flows.python_flows import PythonTarget, lazy_inspector, python_target
+from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
@@ -55,7 +56,8 @@ def command(
     code = exit_codes.SUCCEEDED
     for target in flows:
         try:
-            subject = None if live and is_deployed_name(target) else _load(target, no_python, allow_outside)
+            load = partial(_load, target, no_python, allow_outside)
+            subject = None if live and is_deployed_name(target) else call_isolated(services_to_hide(target), load)
             for compiled_target, compiled in _compiled_flows(target, subject):
                 _show_success(compiled_target, compiled, as_json)
             if live:
