@@ -47,7 +47,9 @@ async def test_a_function_gets_a_secret(bench: Bench, isolation: Any) -> None:
     outcome = await bench.do(PythonAction("steps:use", WITH, isolation))
     assert outcome.error is None, outcome.error
     assert json.loads(outcome.value or b"") == {"is": "Secret", "text": "***", "plain": "x"}
-    assert bench.log() == ["out *** ***   *** {'all': [***]} x"]
+    printed, warning = bench.log()
+    assert printed == "out *** ***   *** {'all': [***]} x"
+    assert "the result contains the value of a secret" in warning
     given = ("dict", (("const", "token"), ("var", "secrets.T")))
     outcome = await bench.do(PythonAction("steps:give", given, isolation))
     assert outcome.error is not None

@@ -20,7 +20,9 @@ async def test_from_the_environment_and_from_a_file(bench: Bench, monkeypatch: p
     env = ("dict", (("const", "X"), ("var", "secrets.A")), (("const", "Y"), ("var", "secrets.B")))
     outcome = await bench.do(RunAction('printf "$X/$Y" | wc -c; echo "$X and $Y"; echo "$TEST_A" >&2', env=env))
     assert json.loads(outcome.value or b"").split()[0] == "24"
-    assert sorted(bench.log()) == ["err ***", "out *** and ***", "out 24"]  # order across pipes is undefined
+    *printed, warning = bench.log()
+    assert "the result contains the value of a secret" in warning
+    assert sorted(printed) == ["err ***", "out *** and ***", "out 24"]  # order across pipes is undefined
     (bench.base / "b.txt").write_text("a new secret, rotated\n")
     await bench.do(RunAction('echo "$Y"; exit 1', env=env))
     assert bench.log()[-1] == "out ***"

@@ -192,7 +192,7 @@ def test_secret_param_is_available_to_hook_and_redacted(graft: Graft, write: Any
         [nodes.a]
         value = 1
         [on.success]
-        run = 'test -n "$TOKEN" && echo "with $TOKEN"'
+        run = 'test -n "$TOKEN" && echo "with $TOKEN" >&2'
         env = { TOKEN = "${ params.token }" }
         """,
     )
