@@ -219,7 +219,9 @@ async def _transact(
         try:
             async with _claim(driver, table, row) as record:
                 if record is not None:
-                    return _decode(_recorded_result(table, row, record))
+                    text = _recorded_result(table, row, record)
+                    ctx._record_commit()
+                    return _decode(text)
                 before = await _read_settings(driver)
                 table = _table_name(driver, schema or before.schema)
                 text = _encode_result(await _call_body(driver, body, args))
@@ -232,6 +234,7 @@ async def _transact(
             async with _claim(driver, table, row):  # noqa: ASYNC120 - a rollback has removed the claim
                 pass
             raise _unknown_outcome(table, row) from ended.__cause__
+        ctx._record_commit()
         if schema is None and after.schema != before.schema:
             await _restore_search_path(driver, before)
         return result

@@ -274,6 +274,7 @@ class AttemptSettled(Command):
     heartbeat: Annotated[LastHeartbeat | None, Since(13)] = None  # of an unsuccessful attempt
     prediction: Annotated[Prediction | None, Since(13)] = None
     is_in_doubt: Annotated[bool, Since(14)] = False  # the exception behind `error` shows a lost response
+    has_committed: Annotated[bool, Since(14)] = False  # it failed after `graft.database` had committed
 
 
 class AttemptId(NamedTuple):

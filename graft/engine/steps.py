@@ -572,6 +572,9 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         step.check_after = s.meta.wall + check_delay_ms(node, command)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
+    # An undo must not overtake the unanswered request of a `once` step (`graft.engine.possible_effects`).
+    if command.has_committed and node.undo is not None and not (step.is_in_doubt and node.effect == "once"):
+        step.may_have_effect = True
     if step.status == "cancelling" and not restarts and is_uncertain and node.effect == "once" and s.may_continue(step):
         step.ending = step.ending or "cancelled"
         _mark_uncertain(s, step, command.error or INTERRUPTED)

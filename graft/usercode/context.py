@@ -66,6 +66,7 @@ class Context:
     _emit: Callable[[Any], None] = lambda chunk: None
     _keep_heartbeat: Callable[[object], None] = lambda progress: None
     _last_heartbeat: Callable[[], Any] = lambda: None
+    _record_commit: Callable[[], None] = lambda: None  # for `graft.database`
 
     @property
     def scratch(self) -> Path:

@@ -135,6 +135,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     is_permanent: bool = False  # another attempt cannot fix `error`
     heartbeat: bytes | None = None  # the JSON value of an unsuccessful attempt's last heartbeat
     is_in_doubt: bool = False  # the exception behind `error` shows a lost response
+    has_committed: bool = False  # it failed after `graft.database` had committed
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

@@ -116,6 +116,7 @@ class RunningAttempt:
         self._files: StepFiles | None = None
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
+        self._has_committed = False
         is_trial = assignment.is_check and is_function(assignment.node)  # see `graft.engine.driver.trials`
         self._log: StepLog | None = NO_LOG if is_trial else None
         self._seconds_left = math.inf  # while the timeout is paused
@@ -365,6 +366,10 @@ class RunningAttempt:
             raise StepFailure("output_schema", problems[0], "\n".join(problems[1:]))
         self.state = None if data == b"{}" else data
 
+    def record_commit(self) -> None:
+        """Record that a transaction of the step has committed, so that even a failure needs its undo. Thread-safe."""
+        self._has_committed = True
+
     # Outcomes
 
     def failed(self, failure: StepFailure) -> Outcome:
@@ -398,6 +403,7 @@ class RunningAttempt:
             failure.retry_after_ms,
             is_permanent=is_permanent,
             is_in_doubt=self._is_in_doubt(failure),
+            has_committed=self._has_committed,
         )
 
     def _is_in_doubt(self, failure: StepFailure) -> bool:

@@ -292,6 +292,8 @@ class Attempts:
         if outcome.is_in_doubt and version < AttemptSettled.field_versions["is_in_doubt"]:
             is_permanent = outcome.is_permanent or assignment.node.effect == "once"
             outcome = replace(outcome, is_in_doubt=False, is_permanent=is_permanent)
+        if outcome.has_committed and version < AttemptSettled.field_versions["has_committed"]:
+            outcome = replace(outcome, has_committed=False)
         if outcome.is_permanent and version < AttemptSettled.field_versions["is_permanent"]:
             outcome = replace(outcome, is_permanent=False)
         if outcome.heartbeat is not None and (assignment.job or version < AttemptSettled.field_versions["heartbeat"]):
@@ -399,6 +401,7 @@ class Attempts:
             key_digest=outcome.key_digest,
             is_permanent=outcome.is_permanent,
             is_in_doubt=outcome.is_in_doubt,
+            has_committed=outcome.has_committed,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )

@@ -335,6 +335,7 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         lacks=outcome.lacks,
         is_permanent=outcome.is_permanent,
         is_in_doubt=outcome.is_in_doubt and status == "failed",
+        has_committed=outcome.has_committed and status == "failed",
         heartbeat=outcome.heartbeat,
     )
 

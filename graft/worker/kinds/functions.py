@@ -474,4 +474,5 @@ async def make_context(attempt: RunningAttempt) -> Context:
         emit=attempt.open_stream(),
         keep_heartbeat=attempt.keep_heartbeat,
         last_heartbeat=attempt.last_heartbeat,
+        record_commit=attempt.record_commit,
     )
