@@ -18,7 +18,7 @@ from tests.bench import async_workloads, restate_server
 from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_batch
 from tests.bench.members import descendants
 from tests.chaos.fleet import ROOT
-from tests.compatibility.releases import PREVIOUS, check_out
+from tests.compatibility.releases import FOURTH, check_out
 from tests.support.waiting import until_sync
 
 
@@ -32,14 +32,14 @@ class System(NamedTuple):
 
 SYSTEMS: Final = {
     "library": System("Library", async_workloads.ASYNC),
-    "old-library": System(f"Library at {PREVIOUS}", async_workloads.ASYNC, release=PREVIOUS),
+    "old-library": System(f"Library at {FOURTH}", async_workloads.ASYNC, release=FOURTH),
     "deployed": System("Deployed", async_workloads.ASYNC, is_deployed=True),
-    "old-deployed": System(f"Deployed at {PREVIOUS}", async_workloads.ASYNC, is_deployed=True, release=PREVIOUS),
+    "old-deployed": System(f"Deployed at {FOURTH}", async_workloads.ASYNC, is_deployed=True, release=FOURTH),
     "restate": System("Restate", async_workloads.RESTATE, "restate"),
     "app": System("App", async_workloads.APP, "app"),
     "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
     "dag": System("DAG", async_workloads.DAG),
-    "old-dag": System(f"DAG at {PREVIOUS}", async_workloads.DAG, release=PREVIOUS),
+    "old-dag": System(f"DAG at {FOURTH}", async_workloads.DAG, release=FOURTH),
 }
 """In the order of their turns, so that systems that are compared run close together."""
 

@@ -1,4 +1,4 @@
-"""Record waiting async runs with the code of a release: `python -m tests.compatibility.async_histories`.
+"""Record waiting async runs with the code of a release: `python -m tests.compatibility.async_histories RELEASE`.
 
 The archive in `fixtures/` contains:
 
@@ -25,10 +25,8 @@ from pathlib import Path
 import trio
 
 from tests.compatibility.make_fixture import pack
-from tests.compatibility.releases import FIXTURES, check_out, extract, open_mixed_fleet
+from tests.compatibility.releases import FIXTURES, FOURTH, PREVIOUS, check_out, extract, open_mixed_fleet
 
-RELEASE = "9f098a2d"
-FIXTURE = f"{RELEASE}-async"
 DIRECTORY = Path("/tmp/graft-async-fixture")
 PROJECT = DIRECTORY / "project"
 LIBRARIES = ("numpy", "pandas", "polars", "pyarrow")
@@ -88,7 +86,7 @@ RESULTS = {
     "failed": ["handled", 7],
     "pinned": ["recorded", "recorded"],
 }
-EXPECTED = {
+OUTCOMES = {
     **{name: {"result": result} for name, result in RESULTS.items()},
     "cancelled_later": {"error": "cancelled", "state": {"result": "cleaned"}},
     "never_observed_failure": {"error": "python.ZeroDivisionError"},
@@ -98,6 +96,19 @@ EXPECTED = {
     "undo": {"error": "python.ValueError", "chunks": ["<Color.GREEN: 2>", "Point(x=1, y=0.5)"]},
     "overdue": {"result": True},  # It starts last, so that the recording ends before its deadline.
 }
+CORRECTED = {
+    "exception_classes": [RESULTS["exception_classes"][0] | {"base": "Abort"}, "a.txt", 1, "exit.3"],
+    "exception_groups": [RESULTS["exception_groups"][0], 2, 120, "KeyError('inner')"],
+    "task_group": ["b", "c", "a", "caught"],
+    "cancel_then_yield": [True, True, True],
+    "wake_up_order": ["c", "event", "a", "b", "main"],
+    "cancelled_waiters": ["get 2 item", [0, 3], "acquire 2", [1, 4], [2, 4]],
+    "timeout_handler": ["not run", True],
+    "cancelled_timeout_handler": "cancelled",
+    "signals": ["1.50", "timeout", None, "kept"],
+}
+"""The results that differ for runs that 0.4.0 has started."""
+EXPECTED = {FOURTH: OUTCOMES, PREVIOUS: OUTCOMES | {name: {"result": result} for name, result in CORRECTED.items()}}
 DEPLOYED = ("classes", "large", "wake_up_order", "open_race", "requests", "restart", "sub_flows", "failed", "pinned")
 
 
@@ -127,9 +138,9 @@ def _remove_directory():
     shutil.rmtree(DIRECTORY, ignore_errors=True)
 
 
-def unpack():
+def unpack(release):
     """Unpack the archive, edit the project as its author might have since, and return the recorded versions."""
-    with tarfile.open(FIXTURES / f"{FIXTURE}.tar.xz") as archive:
+    with tarfile.open(FIXTURES / f"{release}-async.tar.xz") as archive:
         extract(archive, DIRECTORY)
     (PROJECT / "edition.py").write_text('EDITION = "edited"\n')
     return json.loads((DIRECTORY / "versions.json").read_text())
@@ -167,26 +178,26 @@ async def start_deployed(program):
         drive(program, "start", DEPLOYED, GRAFT_SERVER=address)
 
 
-def record(program):
+def record(release, program):
     shutil.copytree(Path(__file__).with_name("async_project"), PROJECT, ignore=shutil.ignore_patterns("__pycache__"))
     (DIRECTORY / "recording").touch()
     (DIRECTORY / "versions.json").write_text(json.dumps(installed_versions()))
     trio.run(start_deployed, program)
-    drive(program, "start", EXPECTED)
-    pack(FIXTURE, DIRECTORY, ["project", "data", "versions.json"])
+    drive(program, "start", OUTCOMES)
+    pack(f"{release}-async", DIRECTORY, ["project", "data", "versions.json"])
 
 
-def main():
+def main(release):
     with tempfile.TemporaryDirectory() as code:
-        program = check_out(RELEASE, Path(code))
+        program = check_out(release, Path(code))
         with claim_directory():
-            record(program)
+            record(release, program)
         with claim_directory():
-            unpack()
-            outcomes = [*drive(program, "finish", EXPECTED).items(), *trio.run(finish_deployed, program).items()]
-    wrong = [f"{name}: {outcome}" for name, outcome in outcomes if outcome != EXPECTED[name]]
+            unpack(release)
+            outcomes = [*drive(program, "finish", OUTCOMES).items(), *trio.run(finish_deployed, program).items()]
+    wrong = [f"{name}: {outcome}" for name, outcome in outcomes if outcome != EXPECTED[release][name]]
     sys.exit("\n".join(wrong) or None)
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

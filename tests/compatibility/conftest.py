@@ -2,10 +2,22 @@
 
 import pytest
 
-from tests.compatibility.releases import ENCRYPTED, FIRST, KEY, KEY_VARIABLE, PREVIOUS, SECOND, STORED, THIRD, check_out
+from tests.compatibility.releases import (
+    ENCRYPTED,
+    FIRST,
+    FOURTH,
+    KEY,
+    KEY_VARIABLE,
+    PREVIOUS,
+    SECOND,
+    STORED,
+    THIRD,
+    check_out,
+)
+from tests.support.matrices import release_unless
 
 
-@pytest.fixture(params=STORED)
+@pytest.fixture(params=release_unless(STORED, lambda name: name != FOURTH))
 def stored(request, monkeypatch):
     """The name of each fixture of stored data, with its master key in the environment."""
     if request.param == ENCRYPTED:
@@ -26,6 +38,11 @@ def second(tmp_path_factory):
 @pytest.fixture(scope="session")
 def third(tmp_path_factory):
     return check_out(THIRD, tmp_path_factory.mktemp("third"))
+
+
+@pytest.fixture(scope="session")
+def fourth(tmp_path_factory):
+    return check_out(FOURTH, tmp_path_factory.mktemp("fourth"))
 
 
 @pytest.fixture(scope="session")

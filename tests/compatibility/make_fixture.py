@@ -135,7 +135,9 @@ def pack(fixture, directory, names):
 def _anonymize(entry):
     if entry.name.endswith("__pycache__"):
         return None
-    return entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
+    entry.uid = entry.gid = 0
+    entry.uname = entry.gname = ""
+    return entry
 
 
 def main(release, executable):

@@ -16,8 +16,9 @@ from tests.chaos.fleet import ROOT, Fleet
 FIRST = "3d910dd"
 SECOND = "90d14b7c"
 THIRD = "316e125c"  # 0.2.0
-PREVIOUS = "9f098a2d"  # 0.3.0
-RELEASES = (FIRST, SECOND, THIRD, PREVIOUS)
+FOURTH = "9f098a2d"  # 0.3.0
+PREVIOUS = "6d3bb0f9"  # 0.4.0
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, PREVIOUS)
 ENCRYPTED = f"{THIRD}-encrypted"
 STORED = (*RELEASES, ENCRYPTED)  # the fixtures of stored data
 KEY_VARIABLE, KEY = "GRAFT_ENCRYPTION__KEY", "the-master-key-of-the-encrypted-fixture"

@@ -17,26 +17,28 @@ from tests.compatibility.async_histories import (
     installed_versions,
     unpack,
 )
+from tests.compatibility.releases import FOURTH, PREVIOUS
+from tests.support.matrices import release_except
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", release_except([PREVIOUS, FOURTH], in_ci=[0]))]
 
 
 @pytest.fixture
-def changed_libraries():
+def changed_libraries(release):
     """Unpack the runs, and yield the libraries whose version differs from the recorded one."""
     with claim_directory():
-        recorded = unpack()
+        recorded = unpack(release)
         installed = installed_versions()
         if installed["python"] != recorded["python"]:
             pytest.skip(f"the histories depend on how asyncio schedules tasks in Python {recorded['python']}")
         yield {library for library in LIBRARIES if installed[library] != recorded[library]}
 
 
-def test_local_runs_finish_with_their_pinned_code(changed_libraries):
-    expected = {name: outcome for name, outcome in EXPECTED.items() if name not in changed_libraries}
+def test_local_runs_finish_with_their_pinned_code(release, changed_libraries):
+    expected = {name: outcome for name, outcome in EXPECTED[release].items() if name not in changed_libraries}
     assert drive(None, "finish", expected) == expected
 
 
 @pytest.mark.usefixtures("changed_libraries")
-def test_deployed_runs_finish():
-    assert trio.run(finish_deployed) == {name: EXPECTED[name] for name in DEPLOYED}
+def test_deployed_runs_finish(release):
+    assert trio.run(finish_deployed) == {name: EXPECTED[release][name] for name in DEPLOYED}

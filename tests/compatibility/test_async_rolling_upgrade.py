@@ -180,7 +180,9 @@ class Load:
 
 
 @pytest.mark.release
-async def test_async_runs_continue_throughout_a_rolling_upgrade(previous, tmp_path):
+@pytest.mark.parametrize("release", ["previous", "fourth"])
+async def test_async_runs_continue_throughout_a_rolling_upgrade(release, request, tmp_path):
+    previous = request.getfixturevalue(release)
     (tmp_path / "project").mkdir()
     (tmp_path / "project/flows.py").write_text(FLOWS)
     settings = {"engine.lease": "60s"}  # A stalled machine must not turn a `once` step uncertain.

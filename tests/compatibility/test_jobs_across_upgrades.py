@@ -11,7 +11,7 @@ from graft.engine.commands import rules_for
 from graft.executors.jobs.command import WRONG_VERSION
 from graft.executors.tracking.records import Verdict
 from graft.plan import ErrorRecord
-from tests.compatibility.releases import PREVIOUS, THIRD, check_out
+from tests.compatibility.releases import FOURTH, PREVIOUS, THIRD, check_out
 from tests.executors.jobs.test_job_transport import jobs  # noqa: F401
 from tests.support.attempts import value
 from tests.support.matrices import release_except
@@ -19,7 +19,8 @@ from tests.support.matrices import release_except
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("release", "number", "version"), release_except([(PREVIOUS, "0.3.0", 12), (THIRD, "0.2.0", 11)], in_ci=[0])
+    ("release", "number", "version"),
+    release_except([(PREVIOUS, "0.4.0", 13), (FOURTH, "0.3.0", 12), (THIRD, "0.2.0", 11)], in_ci=[0]),
 )
 async def test_a_release_runs_jobs_until_the_upgrade_is_finalized(release, number, version, jobs, tmp_path):  # noqa: F811
     check_out(release, code := tmp_path / "release")

@@ -32,7 +32,7 @@ def test_a_plan_with_an_unknown_field_asks_for_an_upgrade(tmp_path):
 
 
 @pytest.mark.release
-async def test_a_deployed_async_flow_starts_from_the_clients_that_know_async_flows(previous, third, tmp_path):
+async def test_a_deployed_async_flow_starts_from_the_clients_that_know_async_flows(fourth, third, tmp_path):
     (project := tmp_path / "project").mkdir()
     (project / "flow.py").write_text("import graft\n@graft.flow\nasync def one() -> int:\n    return 1\n")
     async with open_mixed_fleet(tmp_path, "a") as fleet:
@@ -44,18 +44,18 @@ async def test_a_deployed_async_flow_starts_from_the_clients_that_know_async_flo
             return await trio.run_process(command, cwd=tmp_path, capture_stdout=True, capture_stderr=True, check=False)
 
         assert (await call(graft_command(), "deploy", "project")).returncode == 0
-        assert (await call(previous, "run", "one", "--id=started")).stdout == b'{"result": 1}\n'
+        assert (await call(fourth, "run", "one", "--id=started")).stdout == b'{"result": 1}\n'
         refused = await call(third, "run", "one", "--id=refused")
         assert refused.stderr == b"error: not a plan: PythonAction has no role\n"  # The manual explains this message.
         async with fleet.client() as client:
             assert [run.run_id for run in await client.list()] == ["started"]
 
 
-@pytest.mark.slow
-async def test_an_alias_is_not_sent_to_a_member_that_would_ignore_it(previous, tmp_path):
+@pytest.mark.release
+async def test_an_alias_is_not_sent_to_a_member_that_would_ignore_it(fourth, tmp_path):
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan
     async with open_mixed_fleet(tmp_path, "a") as fleet:
-        fleet.start("a", previous)
+        fleet.start("a", fourth)
         await fleet.all_live()
         async with fleet.client() as client:
             with pytest.raises(Rejected, match="13"):
@@ -66,7 +66,7 @@ async def test_an_alias_is_not_sent_to_a_member_that_would_ignore_it(previous, t
 
 
 @pytest.mark.release
-async def test_the_previous_client_shows_a_run_that_has_called_another(previous, tmp_path):
+async def test_a_client_from_before_started_runs_shows_a_run_that_has_called_another(fourth, tmp_path):
     (project := tmp_path / "project").mkdir()
     (project / "flow.py").write_text(
         "import graft\n@graft.flow\nasync def one() -> int:\n    return 1\n"
@@ -77,5 +77,5 @@ async def test_the_previous_client_shows_a_run_that_has_called_another(previous,
         await fleet.all_live()
         await trio.run_process([*graft_command(), "run", "flow.py:two", "--id=r", *fleet.flags()], cwd=project)
         for command in ("show", "explain"):
-            shown = await trio.run_process([*previous, command, "r", *fleet.flags()], capture_stdout=True)
+            shown = await trio.run_process([*fourth, command, "r", *fleet.flags()], capture_stdout=True)
             assert b"run_one" in shown.stdout

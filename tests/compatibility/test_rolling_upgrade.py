@@ -84,7 +84,7 @@ async def restart(fleet, client, member, program=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", release_except(["previous", "third", "second"], in_ci=[0]))
+@pytest.mark.parametrize("release", release_except(["previous", "fourth", "third", "second"], in_ci=[0]))
 async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(release, request, tmp_path):
     previous = request.getfixturevalue(release)
     settings = {"engine.lease": "60s"}  # a stalled machine must not turn a `once` step uncertain

@@ -6,7 +6,7 @@ import pytest
 
 from graft.engine.commands import CLUSTER_VERSION
 from tests.compatibility.make_fixture import OUTPUTS, RUNS
-from tests.compatibility.releases import FIRST, SECOND, STORED, THIRD, open_mixed_fleet, unpack_fixture
+from tests.compatibility.releases import FIRST, FOURTH, SECOND, STORED, THIRD, open_mixed_fleet, unpack_fixture
 from tests.support.matrices import release_unless
 from tests.support.terminals import graft_process
 
@@ -64,7 +64,9 @@ def test_unfinished_runs_continue_without_repeating_steps(stored, data, tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD)), indirect=True)
+@pytest.mark.parametrize(
+    "stored", release_unless(STORED, lambda name: name not in (SECOND, THIRD, FOURTH)), indirect=True
+)
 async def test_a_stopped_cluster_restarts_and_a_lagging_member_reaches_the_same_state(stored, tmp_path):
     unpack_fixture(stored, tmp_path)
     cluster = json.loads((tmp_path / "data/a/member.json").read_text())["cluster"]

@@ -203,7 +203,7 @@ def throw(kind):
 async def caught(step):
     try:
         await step
-    except Exception as error:
+    except (Exception, Abort) as error:
         return error
     raise AssertionError("the step has succeeded")
 
@@ -223,7 +223,7 @@ async def exception_classes():
     errors["timeout"] = await caught(hang(timeout="50ms"))
     bases = (pydantic.ValidationError, json.JSONDecodeError, ValueError, KeyError, TimeoutError, OSError)
     matches = {
-        kind: next(base.__name__ for base in (*bases, graft.StepFailed, Exception) if isinstance(error, base))
+        kind: next(base.__name__ for base in (*bases, graft.StepFailed, Exception, Abort) if isinstance(error, base))
         for kind, error in errors.items()
     }
     return await pause([matches, errors["os"].filename, errors["json"].pos, errors["command"].type])
@@ -506,6 +506,7 @@ def slow_to_stop():
 @scenario
 async def timeout_handler():
     """Run a step in `except TimeoutError`, although the outer deadline passed while the first step was stopping."""
+    fallback = "not run"
     with graft.move_on_after("3s") as outer:
         try:
             async with asyncio.timeout(2):
@@ -525,7 +526,7 @@ async def cancelled_timeout_handler():
         except TimeoutError:
             outer.cancel()
             return await pause("handled")
-    return "cancelled"
+    return await pause("cancelled")
 
 
 @scenario
@@ -604,7 +605,7 @@ async def signals():
     """Receive a typed signal and an ill-typed one, and leave a third in the buffer."""
     await signal("sent")
     point = await signal("point", returns=samples.Account)
-    ill_typed = await caught(signal("number", returns=int))
+    ill_typed = await caught(signal("number", returns=int, timeout="2s"))
     unanswered = await signal("never", timeout="50ms", on_timeout="skip")
     await pause([point, ill_typed.type, unanswered])
     return [str(point.balance), ill_typed.type, unanswered, await signal("buffered")]

@@ -277,4 +277,7 @@ def _describe(value):
         content = str(value)
     else:
         content = repr(value)
-    return f"{type(value).__qualname__}({content})"
+    # From 0.4.0 on, a flow receives sets as subclasses with a stable order.
+    name = type(value).__qualname__
+    name = {"StableSet": "set", "StableFrozenSet": "frozenset"}.get(name, name)
+    return f"{name}({content})"
