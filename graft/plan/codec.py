@@ -174,7 +174,7 @@ def needed_version(plan: Plan) -> int:
         least = max(least, VALIDATORS_SINCE)
     if _has_shared_pools(plan):
         least = max(least, SHARED_POOLS_SINCE)
-    return max(*map(_version_of, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
+    return max(*map(node_version, (*nodes, *plan.hooks)), *map(_fields_version, (plan, *plan.blocks)), least)
 
 
 def has_python_operations(plan: Plan) -> bool:
@@ -190,8 +190,9 @@ def _has_shared_pools(plan: Plan) -> bool:
     return any(pool.is_shared for block in plan.blocks for pool in block.resources)
 
 
-def _version_of(node: Node) -> int:
-    inner = (_version_of(child) for child in (node.check, node.undo) if child is not None)
+def node_version(node: Node) -> int:
+    """Return the lowest cluster version that supports a node, with its check and its undo."""
+    inner = (node_version(child) for child in (node.check, node.undo) if child is not None)
     records = map(_fields_version, filter(None, (node, node.action, node.for_each)))
     output = FILES_SINCE if getattr(node.action, "output", "") == "files" else 1
     texts = [getattr(node.action, name, "") for name in ("command", "cwd", "output_path")]

@@ -13,11 +13,13 @@ from msgspec.structs import replace
 from graft.api.deployments import Deploy
 from graft.client import Client
 from graft.dispatch.apps.workers import AppWorkers
-from graft.engine.commands import AttemptSettled, RegisterMember, UpgradeRun
+from graft.engine.commands import CLUSTER_VERSION, AttemptSettled, RegisterMember, UpgradeRun
 from graft.engine.driver.trials import find_conflict
 from graft.errors import Denied, Rejected, UsageError
 from graft.guest import attachment, files
+from graft.plan import Node
 from graft.plan.apps import NO_WORKER
+from graft.plan.codec import ADDED_FIELDS
 from graft.transport.channel import open_channel
 from graft.transport.proto import graft_pb2 as pb
 from graft.worker import Outcome
@@ -206,6 +208,44 @@ async def test_confirmations_of_unknown_attempts_are_ignored(tmp_path):
         session.send(app_wire.Ended([((number, number, number), number) for number in (-(1 << 62), -1, 0, 1, 1 << 62)]))
         assert await result_of(client, await client.start_flow("chain")) == 8
         assert worker.attachment._state.sessions == [session]
+
+
+# Older workers
+
+
+@pytest.fixture
+def start_older(monkeypatch):
+    """Return a function that starts a worker of the first protocol, to which `effect` appears to be a new option."""
+    monkeypatch.setitem(ADDED_FIELDS[Node], "effect", CLUSTER_VERSION)
+
+    async def start(workers, member):
+        with monkeypatch.context() as patch:
+            patch.setattr(app_wire, "VERSION", 1)
+            await workers.start(member.connect(), around_step=named("older"))
+
+    return start
+
+
+async def test_a_step_with_a_newer_option_avoids_older_workers(start_older, tmp_path):
+    world.may_return.set()
+    async with open_site(tmp_path) as (member, client, workers):
+        await start_older(workers, member)
+        await workers.start(member.connect(), around_step=named("newer"), max_steps=1)
+        for run_id in [await client.start_flow("payment") for _ in range(4)]:
+            await result_of(client, run_id)
+    assert world.steps == [("newer", "pay")] * 4
+
+
+async def test_a_step_with_a_newer_option_is_parked_until_a_newer_release_connects(start_older, tmp_path):
+    world.may_return.set()
+    async with open_site(tmp_path) as (member, client, workers):
+        await start_older(workers, member)
+        run_id = await client.start_flow("payment")
+        await until(client.inbox)
+        assert "upgrade Graft" in (await step_of(client, run_id, "pay")).reason
+        await workers.start(member.connect(), release="r2", around_step=named("newer"))
+        await result_of(client, run_id)
+    assert world.steps == [("newer", "pay")]
 
 
 # Leaving

@@ -21,8 +21,10 @@ from graft.engine.driver.host import Host
 from graft.errors import StorageError
 from graft.ids import StepKey
 from graft.namespaces import qualify
+from graft.plan import Node
 from graft.plan.apps import NO_WORKER, release_key, slot_kind
 from graft.plan.calls import is_function
+from graft.plan.codec import node_version
 from graft.statuses import FINAL, LOST_MEMBER
 from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
@@ -107,6 +109,10 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     def serves(self, flow: str) -> bool:
         """Return whether it takes the steps of a flow. If its whole release lacks that, it reports so itself."""
         return flow in self._flows or flow not in self.missing_flows()
+
+    def can_decode(self, node: Node) -> bool:
+        """Return whether the worker's Graft knows every option that a node uses."""
+        return self.version == app_wire.VERSION or node_version(node) <= app_wire.CLUSTER_VERSIONS[self.version]
 
     def free_slots(self, kind: str) -> int:
         return self.slots[kind] - self._used[kind]

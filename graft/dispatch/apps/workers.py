@@ -29,7 +29,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, missing_flow_slot
+from graft.plan.apps import NO_WORKER, REPLAY, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -261,15 +261,16 @@ class AppWorkers(Stage, MemberObserver):
         return [worker for worker in self._workers if worker.is_available and kind in worker.slots]
 
     def _capable(self, attempt: AppAttempt) -> list[WorkerConnection]:
-        return [worker for worker in self._serving(attempt.kind) if worker.serves(attempt.flow)]
+        """Return the workers that have an attempt's flow. Those that are too old for it count only if all are."""
+        workers = [worker for worker in self._serving(attempt.kind) if worker.serves(attempt.flow)]
+        return [worker for worker in workers if worker.can_decode(attempt.assignment.node)] or workers
 
     def _dispatch(self, kind: str) -> None:
         """Send queued attempts to the workers that have free slots."""
         for attempt in list(self._queued.get(kind, ())):
-            free = [worker for worker in self._serving(kind) if worker.free_slots(kind) > 0]
-            if not free:
+            if not any(worker.free_slots(kind) > 0 for worker in self._serving(kind)):
                 return
-            if capable := [worker for worker in free if worker.serves(attempt.flow)]:
+            if capable := [worker for worker in self._capable(attempt) if worker.free_slots(kind) > 0]:
                 self._dequeue(attempt)
                 self._send(attempt, self._choose(attempt, capable))
 
@@ -287,6 +288,10 @@ class AppWorkers(Stage, MemberObserver):
         return worker
 
     def _send(self, attempt: AppAttempt, worker: WorkerConnection) -> None:
+        if not worker.can_decode(attempt.assignment.node):
+            title = "the step has an option that its worker's Graft does not know; upgrade Graft in a new release"
+            self._soon(self._settle, attempt, attempt.failed(REPLAY, title))
+            return
         attempt.send_cancel = partial(worker.cancel, attempt)
         try:
             worker.start(attempt)

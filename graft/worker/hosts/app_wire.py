@@ -6,13 +6,14 @@ The frames form a byte stream in each direction, which the `Attach` RPC carries 
 Changing the protocol
 ---------------------
 A worker offers its version, and a member serves every version up to its own. Only the member therefore has to adapt.
-The first change after a release raises `VERSION`, and adds the released version to `FIELD_COUNTS`.
+The first change after a release raises `VERSION`, and adds the released version to the tables below.
 
 * A new field goes last, with a default that means the earlier behaviour. `frame` leaves it out for an older worker,
   and the member reads the default in that worker's messages.
 * The same goes for the records inside messages, such as `Outcome` and `JournalPage`. An older worker ignores their
   unknown fields.
 * The member sends a new message, or a new value of a `Literal`, only if `WorkerConnection.version` allows it.
+* A new field of a node needs a new cluster version (`graft.plan.codec`). Older workers get no node that uses it.
 
 `tests/compatibility/test_worker_protocol.py` compares the messages with those of each released version.
 """
@@ -184,6 +185,9 @@ FIELD_COUNTS: Final[dict[int, dict[type[wire.Message], int]]] = {
     },
 }
 """The member's messages in each earlier version, with their number of fields. Its workers reject anything more."""
+
+CLUSTER_VERSIONS: Final = {1: 13}
+"""The latest cluster version whose nodes the workers of each earlier version can decode."""
 
 
 def check_version(offered: int) -> None:
