@@ -42,6 +42,7 @@ from graft.engine.commands import (
     ForceFailover,
     ForgetJobs,
     MoveRun,
+    RecordLateResult,
     ReleaseClaims,
     RemoveDeployment,
     ReportAnomalies,
@@ -377,6 +378,17 @@ async def dismissal(base: Path) -> None:
     assert not harness.apply(DismissRun(1, 2, "by bob")).refused
 
 
+async def late_results(base: Path) -> None:
+    """Delay the negative check of a lost `once` attempt, cancel its run, record its result, and retry the run."""
+    await trio.lowlevel.checkpoint()
+    shop, attempt = test_releases.paying(check=test_releases.CHECK, trust_check=True, check_delay_ms=5000)
+    test_releases.lose_worker(shop)
+    shop.settle(min(shop.attempts), "skipped")
+    shop.cancel()
+    shop.apply(RecordLateResult("shop", attempt, b"7", **shop.stamp()))
+    shop.retry()
+
+
 async def releases(base: Path) -> None:
     """Claim, lose and confirm a `once` attempt, park its run on a new release, roll that back, and move the run."""
     await trio.lowlevel.checkpoint()
@@ -452,6 +464,7 @@ TOGETHER: Final = {
     "failover": failover,
     "key_choice": key_choice,
     "dismissal": dismissal,
+    "late_results": late_results,
     "claims": claims,
     "peers": peers,
     "releases": releases,

@@ -211,10 +211,10 @@ async def test_a_once_step_settles_only_when_its_thread_returns(tmp_path, functi
         pending = bench.begin(function, effect="once")
         await until(shared.started.is_set)
         pending.cancel()
-        await until(lambda: any("once its function returns" in line for line in bench.log()))
+        await until(lambda: any("its function has not returned" in line for line in bench.log()))
         await never(pending.ended.is_set, 0.05)
         shared.released.set()
-        assert (await pending.wait()).status == "cancelled"
+        assert (await pending.wait()).status == "succeeded"
         assert shared.events == ["returned"]
 
 

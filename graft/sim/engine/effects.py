@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from attrs import evolve
+
 from graft.engine.records import NONE, Scope
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -71,6 +73,10 @@ class EffectModel:
                 self.uncompensated[position] = state.node_of(state.steps[key])
                 if _is_final(state, key):
                     self.final.add(position)
+
+    def lose_response(self, state: State, key: StepKey) -> None:
+        """Record the effect of a `once` step that has raised. It must not repeat, but need not be undone."""
+        self.uncompensated[self._position(state, key)] = evolve(state.node_of(state.steps[key]), undo=None)
 
     def resolve(self, state: State, key: StepKey, had_effect: bool) -> None:
         scope = state.scopes[key[:2]]

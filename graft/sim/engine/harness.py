@@ -510,6 +510,8 @@ class EngineHarness:
         if status in ("failed", "timed_out") and error is None:
             error = ErrorRecord("exit.1" if status == "failed" else "timeout", "it broke")
         self.effects.settle(self.engine.state, key, status, error, result)
+        if more.get("is_in_doubt"):
+            self.effects.lose_response(self.engine.state, key)
         fields: Any = {"token": effect.token, "status": status, "value": result, "error": error} | more | self.stamp()
         command = AttemptSettled(*key, **fields)
         applied, step = self.apply(command), self.engine.state.steps.get(key)

@@ -202,13 +202,23 @@ class EngineWorld(EngineHarness):
         status, kind, value = outcome
         error = ErrorRecord(kind, "it broke") if kind else None
         if self.attempts.get(effect.key) == effect:
-            name = self.engine.state.node_of(self.engine.state.steps[effect.key]).name
+            node = self.engine.state.node_of(self.engine.state.steps[effect.key])
+            is_in_doubt = status == "failed" and node.effect == "once" and jitter % 2 == 1
             update = self._state_update(effect.key)
-            self.ends.append((name, status, kind))
+            self.ends.append((node.name, status, kind))
             files = b"[%d]" % jitter if status != "lost" and jitter % 3 == 0 else None
             adds = self._added(effect) if status == "succeeded" else None
             settled = self.settle(
-                effect.key, status, error, value, jitter=jitter, state=update, cache_key=key, artifacts=files, adds=adds
+                effect.key,
+                status,
+                error,
+                value,
+                jitter=jitter,
+                state=update,
+                cache_key=key,
+                artifacts=files,
+                adds=adds,
+                is_in_doubt=is_in_doubt,
             )
             assert settled.refused is None, f"{effect} was rejected"
             return

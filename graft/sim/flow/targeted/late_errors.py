@@ -3,8 +3,8 @@
 Its retries fail without an effect. To the flow, that is a `lost_reply` followed by a permanent `step_error`, so the
 fault breaks only invariants that this pair of faults could break too.
 
-The engine assumes that a function which raises has had no effect: it runs neither its `undo` nor its `check`. A task
-with an `undo` or `effect = "once"` has accepted that contract, and so it fails late only by reaching its `timeout`.
+Unless its exception shows a lost response, the engine assumes that a function which raises has had no effect. A mocked
+task with an `undo` or `effect = "once"` therefore fails late only by reaching its `timeout`.
 """
 
 from __future__ import annotations

@@ -107,6 +107,7 @@ export function ResolveDialog({ item, onClose }: Props) {
       onClose={onClose}
     >
       <Prompt item={item} />
+      {item.is_notice && <p>The step has finished, so your answer applies when the run is retried.</p>}
       <div className="field" role="radiogroup" aria-label="Outcome">
         {OUTCOMES.map(({ value, label, hint }) => (
           <label key={value} className="inbox-choice row">
