@@ -40,7 +40,7 @@ def call_task(task: Task[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any
     if needs_instance(task):
         running_loop().refuse(*method_refusal(task))
     arguments, options = split_call(task.function, args, kwargs)
-    spec = StepSpec(task.function.__name__, task, options)
+    spec = StepSpec(task.step_name, task, options)
     spec.add_arguments(arguments)
     declared = [key for key in task.options() if key not in MAP_OPTIONS]
     return create_step(spec, declared)
@@ -136,6 +136,8 @@ def call_map(
 def _step_name(target: Task[..., Any] | FlowFunction | FlowFile) -> str:
     if isinstance(target, FlowFile):
         return target.path.name.partition(".")[0]
+    if isinstance(target, Task):
+        return target.step_name
     return target.function.__name__
 
 

@@ -55,14 +55,14 @@ class EventDecoder:
         services = self._loop.services
         # A calling flow and then `graft.restart` have passed these exactly. They override the params of the plan.
         tables = [sub_flow_params(table) for table in services.load(entry.value)]
+        passed = {name: value for table in tables for name, value in table.items()}
         decoder = services.decoder(False)
         with watching(decoder) as restored:
-            params = services.bind_params()
-            for table in tables:
-                for name, value in table.items():
-                    # In an app, an earlier release may have had more params.
-                    if name in self._loop.param_names or not services.release:
-                        params[name] = decoder.decode(value)
+            params = services.bind_params(passed, entry.params)
+            for name, value in passed.items():
+                # In an app, `bind_params` has checked that the others can be ignored.
+                if name in self._loop.param_names or not services.release:
+                    params[name] = decoder.decode(value)
         for param in params.values():
             self._note_received(param, restored, is_converted=True)
         if tables:

@@ -6,7 +6,6 @@ A call is *unrecorded* until the journal lists it, and *recorded* from then unti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -103,15 +102,18 @@ class StepCall(AwaitedCall):
     # The stored forms of its arguments. They are dropped once the call is recorded.
     arguments: dict[str, Any] = Factory(dict)
 
+    # The further arguments that tell which of their fields hold defaults (`graft.plan.defaults`).
+    marks: dict[str, Any] = Factory(dict)
+
     # The value of `NewCall.repeats`.
     repeats: int = 0
 
     # The `StepLoop.history_version` of its flow.
     history_version: int = 0
 
-    def identity(self, names: Container[str] | None = None) -> str:
+    def identity(self) -> str:
         """Return the `StepSpec.identity` for its history."""
-        return self.spec.identity(names, names_modules=self.history_version == 0)
+        return self.spec.identity(None, names_modules=self.history_version == 0)
 
 
 @define(eq=False, kw_only=True)

@@ -56,7 +56,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
             continue
         try:
             template, table = _describe(call, loop.services)
-            arguments = loop.services.pack(table)
+            arguments = loop.services.pack(table | call.marks)
         except GraftError as error:
             raise FlowError(f"{call.line}: {error.message}", hint=error.hint) from None
         digest = digest_of(template)

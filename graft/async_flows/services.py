@@ -9,6 +9,7 @@ from attrs import frozen
 
 from graft.async_flows.specs import StartableFlow, StepSpec
 from graft.plan import Plan
+from graft.plan.calls import ParamHistory
 from graft.plan.python_types import PythonType
 from graft.values import Decoder
 from graft.values.encoding import Substitute
@@ -46,8 +47,14 @@ class Services(Protocol):
     def new_seed(self) -> int:
         """Return the random seed for a history that has none yet."""
 
-    def bind_params(self) -> dict[str, Any]:
-        """Return the arguments of the flow's function."""
+    def bind_params(self, passed: dict[str, Any], histories: dict[str, ParamHistory] | None) -> dict[str, Any]:
+        """Return the arguments that the plan has for the flow's function. Raises Diverged if one would be lost.
+
+        `passed` has the stored values that override them, and `histories` is the `PageEntry.params`.
+        """
+
+    def find_target(self, target: str) -> object:
+        """Return what the target of a recorded call names now, or None."""
 
     def secret_param(self, value: object) -> str | None:
         """Return the name of the secret param that has this value, if one does."""

@@ -51,6 +51,14 @@ def parameters_of(function: Callable[..., Any]) -> Parameters:
     return Parameters(signature.replace(parameters=own), names, inspected.accepts_any)
 
 
+@functools.lru_cache(maxsize=1024)
+def positional_names(function: Callable[..., Any]) -> tuple[str, ...]:
+    """Return the parameters that positional arguments fill, if every decorator passes them on as they are."""
+    signature, names, _ = parameters_of(function)
+    params = (signature or inspect.signature(function)).parameters.values()
+    return tuple(param.name for param in params if param.name in names and param.kind is not param.KEYWORD_ONLY)
+
+
 def split_call(
     function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], *, is_partial: bool = False
 ) -> SplitCall:

@@ -17,6 +17,7 @@ from attrs import Factory, define
 from graft.plan import Tree
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import ARGUMENTS
+from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
 from graft_dsl.grammar.names import FLOW_NAME
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
@@ -177,11 +178,11 @@ class StepSpec:
             return self.target.returns is not Any or (is_dag and self.target.operation in ("run", "result"))
         return self.has_python_type
 
-    def identity(self, names: Container[str] | None, *, names_modules: bool) -> str:
+    def identity(self, names: Container[str] | None, *, names_modules: bool, former_name: str = "") -> str:
         """Return what has to be equal on replay, besides the stored arguments. `names` selects among the secret ones.
 
         It is part of `Call.digest`, so this text must never change for a given step. Without `names_modules`, it does
-        not depend on where a class, such as that of a signal, is defined.
+        not depend on where a class, such as that of a signal, is defined. `former_name` replaces that of a task.
         """
         if self.captured:
             return fingerprint(self.captured, names_modules)
@@ -192,6 +193,8 @@ class StepSpec:
         name = getattr(self.target, "__qualname__", "")
         if isinstance(self.target, PeerCall):
             name = self.target.identity()
+        elif isinstance(self.target, Task):
+            name = former_name or self.target.stable_name or name
         expressions = [item for item in sorted(self.expressions.items()) if names is None or item[0] in names]
         return f"{name} {expressions}"
 
@@ -238,7 +241,13 @@ def without_derived(stored: dict[str, Any]) -> dict[str, Any]:
 
 def sub_flow_params(stored: dict[str, Any]) -> dict[str, Any]:
     """Return the stored arguments of a sub-flow's call that are for the sub-flow itself."""
-    return {name: value for name, value in stored.items() if not name.startswith((UNDO_PREFIX, DERIVED_PREFIX))}
+    return {name: value for name, value in marked_arguments(stored).items() if not name.startswith(UNDO_PREFIX)}
+
+
+def marked_arguments(stored: dict[str, Any]) -> dict[str, Any]:
+    """Return `without_derived`, with marks on the fields that hold their defaults (`graft.plan.defaults`)."""
+    marked: dict[str, Any] = with_marks(without_derived(stored), stored.get(DEFAULTS_ARGUMENT))
+    return marked
 
 
 def fingerprint(value: object, names_modules: bool = True) -> str:

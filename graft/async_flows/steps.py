@@ -20,6 +20,7 @@ from graft.async_flows.scopes import to_seconds
 from graft.async_flows.signatures import split_call
 from graft.async_flows.specs import UNDO_PREFIX, StepSpec, Undo
 from graft.async_flows.step_loop import StepLoop, current_task
+from graft.plan.defaults import DEFAULTS_ARGUMENT, default_values, without_marks
 from graft_dsl.python.options import without_using
 from graft_dsl.python.snapshots import snapshot
 
@@ -160,7 +161,16 @@ def _store_arguments(loop: StepLoop, call: StepCall, arguments: dict[str, Any]) 
             call.spec.bind_param(name, param)
         elif not loop.is_draining:
             check_awaited(value)
-            call.arguments[name] = loop.store_argument(name, value, f" of `{call.spec.name}`")
+            stored = loop.store_argument(name, value, f" of `{call.spec.name}`")
+            call.arguments[name] = _move_marks(call, stored) if loop.services.release else stored
+
+
+def _move_marks(call: StepCall, stored: Any) -> Any:
+    """Move the marks of an argument to its call, where they do not change the digest, and return the rest."""
+    defaults = default_values(stored)
+    for reference, fields in defaults.items():
+        call.marks.setdefault(DEFAULTS_ARGUMENT, {}).setdefault(reference, {}).update(fields)
+    return without_marks(stored)
 
 
 async def await_call(loop: StepLoop, call: StepCall | Sleep) -> object:

@@ -76,6 +76,12 @@ class AppCode(Hashable, Protocol):
     def resolve(self, target: str) -> PythonFunction:
         """Return the function that has a name. Raises TargetProblem."""
 
+    def find(self, target: str) -> object:
+        """Return the object that has a name. Raises TargetProblem."""
+
+    def label_namesakes(self, node: Node) -> Node:
+        """Return the node of a call with a note of the other functions that have the name of its own."""
+
     def check_plan(self, plan: Plan) -> None:
         """Raise UsageError if a plan has an option that an app refuses."""
 
@@ -220,6 +226,8 @@ class _Compilation:
         self._check_undo(node.undo)
         if spec.annotation is not None:
             node = evolve(node, labels=tuple(sorted(dict(node.labels + spec.annotation.labels).items())))
+        if self._app is not None:
+            node = self._app.label_namesakes(node)
         root = evolve(plan.root, nodes=(node,), outputs=None)
         plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
         if self._app is not None:

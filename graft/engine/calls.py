@@ -78,6 +78,9 @@ from graft.statuses import (
     WARNING_PREFIX,
 )
 
+RENAMED_REPEAT_RULES: Final = 11
+"""The rules from which a call can take the place of a removed one although its task has been renamed."""
+
 MAX_REASON: Final = 200
 """The most characters in the reason of a function's step."""
 
@@ -354,7 +357,10 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
         # An older member drops these fields, and all members must retry alike.
         call = replace(call, unwinds=None, python=0, drew_at=0, names=())
 
-    namesakes = removed.get(call.name, [])
+    name = call.name
+    if new.repeats in journal.calls and s.meta.rules >= RENAMED_REPEAT_RULES:
+        name = journal.calls[new.repeats].call.name
+    namesakes = removed.get(name, [])
     ordinal = _find_equal_call(journal, new, namesakes)
     if ordinal is None:
         ordinal = _record_new_call(s, scope, call, bytes(new.arguments))
@@ -413,7 +419,7 @@ def _record_repeated_call(s: State, scope: Scope, ordinal: int, call: Call, argu
         if call.digest != previous.call.digest:
             # They also depend on the recorded arguments, to which a later release has added something.
             call = replace(call, digest=previous.call.digest, summary=previous.call.summary)
-            call = replace(call, release=previous.call.release)
+            call = replace(call, name=previous.call.name, release=previous.call.release)
     elif call.digest != previous.call.digest:
         s.write("values", value_key(scope.run, scope.no, ordinal, ARGUMENTS), arguments)
     if not previous.is_kept:

@@ -116,7 +116,7 @@ class GuestProcess:
             module = action.target.partition(":")[0]
             if module != APP_MODULE and module not in sys.modules:
                 # A slow import must not delay the worker's heartbeats.
-                await trio.to_thread.run_sync(self._resolve, action, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(self._resolve, action, given.node, abandon_on_cancel=True)
 
     def resolver(self, base: Path) -> Resolver:
         return self.app_code.resolve
@@ -126,11 +126,11 @@ class GuestProcess:
             attempt.python_step = PythonStep(attempt, attempt.resources.supervisor, StepRun.of(attempt.assignment))
             attempt.python_step.guest = self._guest
             current.set(attempt.python_step)
-        return self._resolve(action)
+        return self._resolve(action, attempt.assignment.node)
 
-    def _resolve(self, action: PythonAction) -> PythonFunction:
+    def _resolve(self, action: PythonAction, node: Node) -> PythonFunction:
         try:
-            return self.app_code.resolve_action(action)
+            return self.app_code.resolve_action(action, node)
         except TargetProblem as problem:
             failure = StepFailure(REPLAY, problem.message, problem.hint)
             failure.exception = problem.__cause__

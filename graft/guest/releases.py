@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+from graft.version import __version__
+
 DIGEST_LENGTH: Final = 12
 
 
@@ -29,5 +31,8 @@ def source_digest(function: Callable[..., Any]) -> bytes:
 
 
 def default_release(digests: Iterable[bytes]) -> str:
-    """Combine the digests of files. Neither their paths nor the order of their imports matters."""
-    return hashlib.sha256(b"".join(sorted(set(digests)))).hexdigest()[:DIGEST_LENGTH]
+    """Combine the digests of files. Neither their paths nor the order of their imports matters.
+
+    Graft's version counts too, because the workers of one release must store values alike.
+    """
+    return hashlib.sha256(__version__.encode() + b"".join(sorted(set(digests)))).hexdigest()[:DIGEST_LENGTH]

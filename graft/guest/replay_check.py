@@ -87,10 +87,11 @@ class _Checker:
     def _find_unusable(self, functions: Sequence[NeededFunction]) -> ErrorRecord | None:
         """Return the error for the first function that this release lacks, or that rejects its stored arguments."""
         for needed in functions:
-            action = decode_node(needed.node).action
+            node = decode_node(needed.node)
+            action = node.action
             assert isinstance(action, PythonAction)
             try:
-                function = self._targets.resolve_action(action)
+                function = self._targets.resolve_action(action, node)
             except TargetProblem as problem:
                 return ErrorRecord(REPLAY, problem.message, problem.hint, needed.path)
             names = _argument_names(action)

@@ -10,6 +10,13 @@ the program, and there is no registry of the functions that have been seen:
 `test_shop:test_order.locals.charge`       A nested function that the app's flows refer to through their closures
 =========================================  =====================================================================
 
+A task that declares a `name` is stored under that, in place of its function's name.
+
+If the function of an async flow's call is gone from its module, it has *moved* to the only other module that defines
+that name. But `sms:send` must not become `mail:send` when a rollback removes it. So a call records the modules that had
+such a *namesake* already. A plan cannot, since its hash must not depend on what is imported, so its nodes follow only
+a task that declares its name.
+
 Modules are imported as the program itself would import them. Unlike `graft.usercode.importer`, this changes neither
 `sys.path` nor `sys.modules`.
 """
@@ -26,9 +33,11 @@ from functools import cached_property, partial
 from types import FunctionType
 from typing import Any, Final
 
+from attrs import evolve
+
 from graft.errors import UsageError
 from graft.guest.refusals import check_plan
-from graft.plan import Plan
+from graft.plan import Node, Plan
 from graft.plan.actions import PythonAction
 from graft.usercode.functions import PythonFunction, inspect_function
 from graft.usercode.importer import TargetProblem, split_target
@@ -36,12 +45,17 @@ from graft.usercode.param_validators import ParamValidator
 from graft.values.classes import load_module
 from graft_dsl.python.methods import is_bound_method, method_refusal
 from graft_dsl.python.options import Configured
-from graft_dsl.python.steps import FlowFunction, Task
+from graft_dsl.python.steps import FlowFunction, Task, task_modules
 
 APP_MODULE: Final = "__app__"
+NAMESAKES_LABEL: Final = "graft.namesakes"
 _VALIDATORS: Final = ".validators."
 _LOCALS: Final = "locals"
 _MISSING: Final = object()
+
+
+class _Missing(TargetProblem):
+    """A function or its module does not exist, as opposed to failing on import."""
 
 
 class Targets:
@@ -64,25 +78,72 @@ class Targets:
         if is_bound_method(function):
             problem, hint = method_refusal(function)
             raise UsageError(problem, hint=hint)
-        return _global_target(function, self._flows) or self._nested_target(function)
+        target = _global_target(function, self._flows)
+        if target is None:
+            return self._nested_target(function)
+        return _stable_target(target, function)
 
     def resolve(self, target: str) -> PythonFunction:
         """Return what a target names now, so that a patch applies. Raises TargetProblem, also if an import fails."""
-        found = self._find(target)
+        return self._inspect(target, self.find(target))
+
+    def _inspect(self, target: str, found: object) -> PythonFunction:
         known = self._inspected.get(target)
         if known is None or known[0] is not found:
             known = (found, inspect_function(target, found))
             self._inspected[target] = known
         return known[1]
 
-    def resolve_action(self, action: PythonAction) -> PythonFunction:
-        """Return the function of a stored action. Raises TargetProblem, also if it is no longer of the same kind."""
-        function = self.resolve(action.target)
+    def resolve_action(self, action: PythonAction, node: Node) -> PythonFunction:
+        """Return the function of a node's action. Raises TargetProblem, also if it is no longer of the same kind."""
+        try:
+            function = self.resolve(action.target)
+        except _Missing as problem:
+            function = self._inspect(action.target, self._find_moved(action, node, problem))
         is_flow = action.role in ("flow", "inline")
         if is_flow != (function.flow is not None):
             expected = "an async flow" if is_flow else "a task"
             raise TargetProblem(f"in this release, `{action.target}` is not {expected}", type="python.TypeError")
         return function
+
+    def label_namesakes(self, node: Node) -> Node:
+        """Label a call's node, its check and its undo with the other modules that define their functions' names."""
+        if node.check is not None:
+            node = evolve(node, check=self.label_namesakes(node.check))
+        if node.undo is not None:
+            node = evolve(node, undo=self.label_namesakes(node.undo))
+        if not isinstance(node.action, PythonAction) or node.action.role != "call":
+            return node
+        module, _, name = node.action.target.partition(":")
+        others = sorted(self._definitions(name).keys() - {module})
+        if not others:
+            return node
+        return evolve(node, labels=tuple(sorted((*node.labels, (NAMESAKES_LABEL, " ".join(others))))))
+
+    def _find_moved(self, action: PythonAction, node: Node, problem: TargetProblem) -> object:
+        """Return the function that an action's missing one has become, or raise a TargetProblem."""
+        module, _, name = action.target.partition(":")
+        definitions = {} if module == APP_MODULE else self._definitions(name)
+        namesakes = set(dict(node.labels).get(NAMESAKES_LABEL, "").split())
+        candidates = [found for other, found in definitions.items() if other not in namesakes]
+        if action.role != "call":
+            candidates = [found for found in candidates if _declared_name(found)]
+        # If a namesake is gone too, the candidate may be either of them.
+        if len(candidates) == 1 and namesakes <= definitions.keys():
+            return candidates[0]
+        if module != APP_MODULE and name.isidentifier():
+            problem.hint = f"if it has moved or been renamed, keep it importable as `{name}` from `{module}`"
+        raise problem
+
+    def _definitions(self, name: str) -> dict[str, object]:
+        """Return the functions of a name that the modules with tasks or flows have, by the modules that define them."""
+        definitions: dict[str, object] = {}
+        for holder in sorted(task_modules | {flow.function.__module__ for flow in self._flows.values()}):
+            module = sys.modules.get(holder)
+            found: Any = _declaring(module, name) or getattr(module, "__dict__", {}).get(name)
+            if issubclass(type(found), (Task, FunctionType)) and name == (_declared_name(found) or found.__name__):
+                definitions[_module_name(found.__module__)] = found
+        return definitions
 
     def check_plan(self, plan: Plan) -> None:
         """Raise UsageError if a plan that was compiled at run time has an option that an app refuses."""
@@ -124,7 +185,8 @@ class Targets:
                     candidates.append(value)
         return found
 
-    def _find(self, target: str) -> Any:
+    def find(self, target: str) -> Any:
+        """Return the object that a target names. Raises TargetProblem."""
         module, name = split_target(target)
         owner, _, param = name.partition(_VALIDATORS)
         if module == APP_MODULE:
@@ -135,20 +197,20 @@ class Targets:
         elif module == "__main__":
             found = self._find_in_script(owner)
         else:
-            found = _attribute(_import(module, target), owner)
+            found = _member(_import(module, target), owner)
         if param and isinstance(found, FlowFunction):
             # A release that has dropped a param, or its annotation, accepts any value for it.
             return getattr(found.validators, param, None) or _accepting_validator(module, name)
         if found is _MISSING or param:
             missing = f"flow `{owner}`" if module == APP_MODULE else f"function `{owner}` in `{module}`"
-            raise TargetProblem(f"this release has no {missing}", type="python.AttributeError")
+            raise _Missing(f"this release has no {missing}", type="python.AttributeError")
         return found
 
     def _find_in_script(self, name: str) -> Any:
         """Find what a script has defined. This process may have imported that script, as `graft worker` does."""
         modules = {_module_name(flow.function.__module__) for flow in self._flows.values()}
         for module in ("__main__", *(() if "__main__" in modules else sorted(modules))):
-            found = _attribute(sys.modules.get(module), name)
+            found = _member(sys.modules.get(module), name)
             # Another script may have imported something else under that name, such as `main`.
             if isinstance(found, (Task, FlowFunction)) or _module_name(getattr(found, "__module__", "")) == module:
                 return found
@@ -179,6 +241,37 @@ def _attribute(owner: object, path: str) -> Any:
     for name in path.split("."):
         owner = getattr(owner, name, _MISSING)
     return owner
+
+
+def _declared_name(value: object) -> str:
+    """Return the `name` of a task, which a decorator above it has copied, without evaluating a lazy proxy."""
+    return getattr(value, "stable_name", "") if issubclass(type(value), (Task, FunctionType)) else ""
+
+
+def _declaring(module: object, name: str) -> object | None:
+    """Return the first task in a module that declares a name."""
+    values = list(getattr(module, "__dict__", {}).values())
+    return next((value for value in values if _declared_name(value) == name), None)
+
+
+def _member(module: object, name: str) -> Any:
+    """Return what a module has under a name, or else its task that declares the name."""
+    found = _attribute(module, name)
+    if found is _MISSING:
+        return _declaring(module, name) or _MISSING
+    return found
+
+
+def _stable_target(target: str, function: Callable[..., Any]) -> str:
+    """Put the name that a task of a module declares in its target. Raises UsageError if that leads elsewhere."""
+    module, _, variable = target.partition(":")
+    name = _declared_name(_attribute(sys.modules.get(module), variable))
+    if not name or "." in variable:
+        return target
+    if _function_of(_member(sys.modules[module], name)) is not function:
+        problem = f"the task `{variable}` declares the name `{name}`, which something else in `{module}` has"
+        raise UsageError(problem, hint="rename that, or move one of them to another module")
+    return f"{module}:{name}"
 
 
 def _global_target(function: Callable[..., Any], flows: Mapping[str, FlowFunction]) -> str | None:
@@ -232,4 +325,6 @@ def _import(module: str, target: str) -> object:
         )
     except (Exception, SystemExit) as error:
         problem = f"this release cannot import `{module}` (required by `{target}`): {type(error).__name__}: {error}"
-        raise TargetProblem(problem, type=f"python.{type(error).__name__}") from error
+        is_missing = isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}.")
+        kind = _Missing if is_missing else TargetProblem
+        raise kind(problem, type=f"python.{type(error).__name__}") from error

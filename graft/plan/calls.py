@@ -272,7 +272,7 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     arguments: msgspec.Raw = msgspec.Raw(b"{}")
     # The position at which the function cancelled the call, or 0 if it has not.
     cancelled_at: Number = 0
-    # The ordinal of the removed call whose place it takes although its arguments have gained something, or 0.
+    # The ordinal of the removed call whose place it takes although a release has edited it, or 0.
     repeats: Number = 0
 
 
@@ -358,6 +358,15 @@ class CallDetails(msgspec.Struct, frozen=True, array_like=True):
     template: str
 
 
+class ParamHistory(msgspec.Struct, frozen=True, array_like=True):
+    """The data from which a release decides whether it may ignore a param (`graft.async_flows.replay.params`)."""
+
+    # The JSON of its default, if it has one.
+    default: str | None = None
+    # The sorted names of the params of each version of the flow that predates it, or None if those are unknown.
+    earlier: list[tuple[str, ...]] | None = None
+
+
 class PageEntry(msgspec.Struct, array_like=True):
     """An entry of the journal, with the data that it refers to.
 
@@ -395,6 +404,8 @@ class PageEntry(msgspec.Struct, array_like=True):
     converted: Any = None
     # Set only in a requested page. See `JournalPage.offers_details`.
     details: CallDetails | None = None
+    # For `start` in an app, the history of each stored param. A member of version 0.4 does not send it.
+    params: dict[str, ParamHistory] | None = None
 
 
 class JournalPage(msgspec.Struct):

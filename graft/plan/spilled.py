@@ -179,6 +179,14 @@ def with_json_forms(params: Mapping[str, Any]) -> dict[str, Any]:
     return {**params, **forms}
 
 
+def json_summary(value: Any) -> bytes | None:
+    """Return the JSON form in the reference to a param as it was written, if it has one."""
+    match = _REFERENCE.fullmatch(bytes(value)) if is_spilled(value) else None
+    if match is None or _json_form(match) is None:
+        return None
+    return str(_decode(match["summary"])).removeprefix("=").encode()
+
+
 def _json_form(match: re.Match[bytes]) -> bytes | None:
     if match["summary"].startswith(b'"='):
         with suppress(ValueError, RecursionError):  # a client has written it

@@ -13,6 +13,7 @@ A tag is a table with the single key `TAG`, at any depth of a stored value. Its 
     items     the elements of an array that the plan maps over
     data      a small payload, in base64
     blob      the reference to a larger payload
+    defaults  the fields of a record that hold their defaults (see `graft.plan.defaults`, also for `changed`)
     param     marks a part of a param, which is restored only where its class is declared (see `graft.values.params`)
 
 Only the fields in `CONTENT` hold user data and further tags. This module never reads a payload or imports a class, so

@@ -21,9 +21,10 @@ from graft.errors import InvalidParams
 from graft.expressions.dataflow import PlanDataflow
 from graft.plan import Param
 from graft.plan.calls import is_async
+from graft.plan.defaults import encode_summary, with_changed_fields
 from graft.plan.python_types import STORED_AS, class_kind, field_values, is_array, is_model, is_zoned, value_type
 from graft.plan.spilled import INLINE_BYTES, spill
-from graft.plan.tags import escape, escape_input, has_tags
+from graft.plan.tags import PARAM, escape, escape_input, has_tags, tags_in
 from graft.plan.validators import validated_params
 from graft.sdk.messages import Program, create_transfer_directory
 from graft.sdk.waiters import is_small_json
@@ -34,6 +35,7 @@ from graft.usercode.param_validators import ParamValidator, is_same
 from graft.usercode.structuring import is_pydantic_type
 from graft.usercode.typed_arguments import classes_in
 from graft.values import CodecError, Encoder
+from graft.values.defaults import changed_fields, default_paths
 from graft.values.encoding import has_pandas_scalars
 from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
 from graft.values.json_data import to_json
@@ -110,18 +112,40 @@ def convert_params(
         name = param.name
         validator = getattr(function.validators, name, None) if function else None
         value = params.get(name)
+        is_marked = program.is_app and not param.secret and store is not None
+        if is_marked and name not in params and validator is not None and changed_fields(validator.default):
+            # Another release would not recognize the JSON of this release's default.
+            value = validator.default
         stored = None if param.secret else _typed_form(program, function, param, value, forms[name])
-        if stored is not None:
-            typed[name] = _spill(stored, store, msgspec.json.encode(forms[name]) if is_small else b"")
         needs_check = checks_early or (stored is None and not is_json(value))
-        if validator is not None and name in validated and needs_check:
+        is_checked = name in validated and needs_check
+        if validator is not None and is_checked:
             param_problems = check_param(validator, escape_input(forms[name]) if stored is None else stored)
             problems += (
                 param_problems
                 if param_problems or stored is not None
                 else _check_restored(validator, value, forms[name])
             )
+        if is_marked and name in validated and not problems:
+            stored = _with_changed_fields(stored, forms[name], value, validator if is_checked else None)
+        if stored is not None:
+            defaults = set(default_paths(value)) if is_marked else set()
+            typed[name] = _spill(stored, store, encode_summary(forms[name], defaults) if is_small else b"")
     return ConvertedParams(forms, typed, invalid_params(program.plan, problems))
+
+
+def _with_changed_fields(stored: Any | None, form: Any, value: Any, validator: ParamValidator | None) -> Any | None:
+    """Add the fields that another release must not drop to the stored form of a valid param, or to its JSON `form`."""
+    if any(PARAM in body for body in tags_in(stored)):
+        # It is exact, so its records have their own marks.
+        return stored
+    submitted = escape_input(form) if stored is None else stored
+    if validator is not None and stored is None and isinstance(form, (dict, list)):
+        value = validator.validate(submitted)
+        if not validator.is_storable(value):
+            return None
+    changed = changed_fields(value)
+    return with_changed_fields(submitted, changed) if changed else stored
 
 
 def _spill(stored: Any, store: BlobPayloads | None, form: bytes = b"") -> Any:
@@ -181,10 +205,10 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     classes = set(map(type, parts))
     if is_async(program.plan.root) and not is_validated and (flow is not None or all(map(_is_standard, classes))):
         with suppress(CodecError):  # its function is plain Python, whatever the annotation says
-            return Encoder(None).exact(value)
+            return Encoder(None, marks_defaults=program.is_app).exact(value)
     if pydantic_types := set(filter(is_pydantic_type, classes)):
         is_expected = is_validated or (flow is not None and _is_declared_by_a_task(flow, pydantic_types))
-        return _exact(value, form) if is_expected else None
+        return _exact(program, value, form) if is_expected else None
     validator = getattr(flow.validators, param.name, None) if flow else None
     losses = find_losses(value, validator.annotation) if validator else ()
     lost = {type(loss.value) for loss in losses if not loss.is_untyped}
@@ -193,7 +217,7 @@ def _typed_form(program: Program, flow: FlowFunction | None, param: Param, value
     if not (lost or any(is_zoned(part) or (validator is None and _is_derived(part, flow)) for part in parts)):
         return None
     if any(isinstance(part, (set, frozenset)) and not SCALARS.issuperset(map(type, part)) for part in parts):
-        return _exact(value, form)  # hints go by position, and `form` has sorted the items
+        return _exact(program, value, form)  # hints go by position, and `form` has sorted the items
     hinter = Hinter(lost)
     stored = hinter.add(escape(form), value)
     for part in parts:
@@ -206,9 +230,9 @@ def _is_standard(cls: type) -> bool:
     return cls.__module__.partition(".")[0] in sys.stdlib_module_names
 
 
-def _exact(value: Any, form: Any) -> Any | None:
+def _exact(program: Program, value: Any, form: Any) -> Any | None:
     with suppress(CodecError):  # such as a model with a `SecretStr`
-        return mark_param(Encoder(None).exact(value), value, escape_input(form))
+        return mark_param(Encoder(None, marks_defaults=program.is_app).exact(value), value, escape_input(form))
     return None
 
 

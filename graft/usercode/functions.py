@@ -152,9 +152,11 @@ class PythonFunction:
             bound[self.context] = context
         if "0" in bound:  # from an async flow, for a function whose signature does not name them
             positional = [bound.pop(name) for name in list(bound) if name.isdigit()]
-            if self.context is not None and not self.is_wrapped:
+            if self.context is not None:
                 at = list(inspect.signature(self.function).parameters).index(self.context)
-                if at < min(len(positional), self.function.__code__.co_argcount):
+                # A decorator may insert arguments, so only the first position is certain.
+                known = 1 if self.is_wrapped else self.function.__code__.co_argcount
+                if at < min(len(positional), known):
                     positional.insert(at, bound.pop(self.context))
             return self.function(*positional, **bound)
         if self._positional:

@@ -17,14 +17,15 @@ import msgspec
 
 from graft.errors import GraftError
 from graft.import_aliases import keep_released_names
+from graft.plan.defaults import CHANGED
 from graft.plan.python_types import class_kind, field_annotations, field_values, is_model, unwrap_annotation
-from graft.plan.tags import escape_input, exported, has_tags, plain
+from graft.plan.tags import escape_input, exported, has_tags, plain, tag_body
 from graft.plan.types import Type
 from graft.usercode.annotations import class_fields, type_tree
 from graft.usercode.importer import did_you_mean
 from graft.usercode.skip import Skip
 from graft.usercode.structuring import UNIONS, IsInstance, at_location, has_hooks, is_pydantic_type, validate_pydantic
-from graft.usercode.typed_arguments import TypedStructurer, classes_in
+from graft.usercode.typed_arguments import TypedStructurer, check_changed_fields, classes_in
 from graft.values import CodecError, Decoder, Encoder
 from graft.values.encoding import has_part
 from graft.values.params import unmarked
@@ -78,11 +79,17 @@ class ParamValidator:
         return not (self.is_secret or has_part(value, _loses_string_class))
 
     def _convert(self, stored: Any, decoder: Decoder, is_instance: IsInstance | None) -> Any:
+        decoder.prefer(classes_in(self.annotation, set()))
+        converter = _Validating(decoder, is_instance)
+        body = tag_body(stored)
+        if body is not None and CHANGED in body:
+            check_changed_fields(self.annotation, body, decoder)
+            stored = body["value"]
+            converter.checks_spelling = False
         if self._is_default(stored):
             return self.default
-        decoder.prefer(classes_in(self.annotation, set()))
         try:
-            return _Validating(decoder, is_instance).convert(self.annotation, stored, "$")
+            return converter.convert(self.annotation, stored, "$")
         except CodecError:  # only the caller has the class of this instance: accept an equal one of the declared class
             with suppress(ValueError, TypeError, GraftError):
                 value = _Validating(decoder, None).convert(self.annotation, escape_input(exported(stored)), "$")
@@ -211,6 +218,9 @@ def input_type(annotation: Any, seen: tuple[Any, ...] = ()) -> Type:
 class _Validating(TypedStructurer):
     """A converter for input, which has not been through any of the rules of its type."""
 
+    # False if the caller has checked the names against its own release of the classes.
+    checks_spelling = True
+
     def convert(self, annotation: Any, value: Any, location: str) -> Any:
         bare = unwrap_annotation(annotation)
         is_dataclass = hasattr(bare, "__pydantic_validator__") and not is_model(bare)
@@ -241,7 +251,7 @@ class _Validating(TypedStructurer):
         known = [*getattr(cls, "__struct_encode_fields__", field_annotations(cls) or ())]
         tag = getattr(getattr(cls, "__struct_config__", None), "tag_field", None)
         omittable = _defaulted(cls) - (value.keys() if self._is_instance else set())
-        for key in value if omittable else ():
+        for key in value if omittable and self.checks_spelling else ():
             if key not in known and key != tag:
                 hint = did_you_mean(key, known) or f"the fields are {', '.join(known)}"
                 raise ValueError(at_location(f"unknown field `{key[:80]}`; {hint}", location))

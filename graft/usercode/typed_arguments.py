@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from graft.plan.defaults import CHANGED
 from graft.plan.python_types import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
 from graft.plan.tags import HINT, PARAM, Body, describe, has_tags, json_form, tag_body, tags_in, view, without_hints
 from graft.usercode.losses import (
@@ -29,7 +30,9 @@ from graft.usercode.losses import (
 )
 from graft.usercode.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import CodecError, Decoder
+from graft.values.defaults import fields_of
 from graft.values.params import unmarked
+from graft.values.record_codecs import removed_field
 
 _COLLECTIONS = {"tuple": tuple, "set": set, "frozenset": frozenset}
 _CONTAINER_CODECS = (*_COLLECTIONS, "dict")
@@ -58,6 +61,18 @@ def classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
         parts += tuple((field_annotations(cls) or {}).values())
     for part in parts:
         yield from classes_in(part, seen)
+
+
+def check_changed_fields(annotation: Any, body: Body, decoder: Decoder) -> None:
+    """Raise CodecError if converting a param would drop a field that another release has set."""
+    declared = {cls.__qualname__: cls for cls in classes_in(annotation, set())}
+    for reference, names in body[CHANGED].items():
+        try:
+            cls = decoder.find_class(reference)
+        except (ImportError, LookupError):  # JSON still fits a class that has moved.
+            cls = declared.get(reference.partition(":")[2])
+        if cls is not None and (unknown := set(names) - {field.name for field in fields_of(cls)}):
+            raise removed_field(cls, min(unknown))
 
 
 def _satisfies(value: Any, annotation: Any) -> bool:
@@ -99,6 +114,9 @@ class TypedStructurer(Structurer):
     def _hinted(self, annotation: Any, body: Body, location: str) -> Any:
         """Restore the type that a hint names if the annotation accepts it, or else convert the JSON form."""
         form = body["value"]
+        if CHANGED in body:
+            check_changed_fields(annotation, body, self._decoder)
+            return self.convert(annotation, form, location)
         try:
             state = self._decoder.decode(body.get("state"))
             cls = self._decoder.find_class(body["type"]) if "type" in body else type(state)

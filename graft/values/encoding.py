@@ -132,7 +132,15 @@ def encode(value: Any, store: PayloadStore | None = None, *, pickle: bool = Fals
 class Encoder:
     """An encoder for one result. It rejects payloads that contain one of `secrets`."""
 
-    def __init__(self, store: PayloadStore | None, *, pickle: bool = False, secrets: Sequence[bytes] = ()) -> None:
+    def __init__(
+        self,
+        store: PayloadStore | None,
+        *,
+        pickle: bool = False,
+        secrets: Sequence[bytes] = (),
+        marks_defaults: bool = False,
+    ) -> None:
+        self.marks_defaults = marks_defaults  # set in an app: see `graft.plan.defaults`
         self._store, self._pickle, self._secrets = store, pickle, secrets
         self._codecs: dict[type, Any] = {}
         self._arrays: dict[int, tuple[Any, Any]] = {}  # each tag and its array, by the `id` of the tag's body

@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING, Any
 import pydantic
 from pydantic_core import PydanticCustomError, PydanticKnownError, PydanticUndefined
 
+from graft.plan.defaults import DEFAULTS
 from graft.plan.python_types import is_model
 from graft.plan.tags import Body, escape, make_tag
 from graft.values.class_descriptions import resolve_type, type_expression
 from graft.values.classes import class_reference, subclasses
+from graft.values.defaults import default_fields
 from graft.values.pydantic_json import customizes_json
-from graft.values.record_codecs import constant_default, removed_field, required_field
+from graft.values.record_codecs import constant_default, removed_field, required_field, without_unknown_defaults
 from graft.values.sets import with_stable_sets
 
 if TYPE_CHECKING:
@@ -59,6 +61,8 @@ def encode(value: Any, encoder: Encoder) -> Any:
         body["generic"] = cls.__name__
         if encoder.history_version > 0:
             body |= _type_arguments(cls, encoder)
+    if encoder.marks_defaults and not cls.__pydantic_root_model__ and (defaults := default_fields(value)):
+        body[DEFAULTS] = [field.name for field in defaults]
     return make_tag("pydantic.model", **encoder.identify(origin or cls), **body)
 
 
@@ -73,14 +77,14 @@ def _type_arguments(cls: Any, encoder: Encoder) -> Body:
 
 
 def decode(body: Body, decoder: Decoder) -> Any:
-    value = decoder.decode(body["value"])
     if body["codec"] == "pydantic.value":
-        return _adapter(decoder.find_class(body["type"])).validate_python(value)
+        return _adapter(decoder.find_class(body["type"])).validate_python(decoder.decode(body["value"]))
     cls = decoder.class_of(body, pydantic.BaseModel)
     if "arguments" in body and cls.__pydantic_generic_metadata__["parameters"]:
         cls = cls[tuple(resolve_type(argument, decoder.find_class) for argument in body["arguments"])]
     elif "generic" in body:  # instances of `Page[Order]` and of `Page` are equal
         cls = next((subclass for subclass in subclasses(cls) if subclass.__name__ == body["generic"]), cls)
+    value = decoder.decode(without_unknown_defaults(body["value"], body, cls.model_fields))
     unset, private = decoder.decode(body.get("state", [[], None]))
     stored = {"root": value} if cls.__pydantic_root_model__ else value
     stored = {name: part for name, part in stored.items() if name not in cls.model_computed_fields}

@@ -1,7 +1,8 @@
 """Exact codecs for enums, named tuples, dataclasses, attrs classes and msgspec structs.
 
 Members and fields are restored by name, because an upgrade may reorder or renumber them. A class that has gained a
-field gives it its default. Any other change that would alter a value is an error.
+field gives it its default, and one that lacks a field ignores it if it is marked as holding its default. Any other
+change that would alter a value is an error.
 
 Histories of version 0 hash the stored form of arguments, so their tags lack the fields that were added since.
 """
@@ -9,7 +10,7 @@ Histories of version 0 hash the stored form of arguments, so their tags lack the
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import partial
@@ -18,9 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import msgspec
 
+from graft.plan.defaults import DEFAULTS
 from graft.plan.python_types import field_annotations, is_model
 from graft.plan.tags import Body, make_tag
 from graft.values.classes import class_reference, slots_of
+from graft.values.defaults import default_fields
 from graft.values.registry import CodecError
 
 if TYPE_CHECKING:
@@ -43,9 +46,12 @@ def encode(value: Any, encoder: Encoder) -> Any:
     identity = encoder.identify(type(value))
     if isinstance(value, Enum):
         return make_tag("enum", **identity, **_encode_member(value, encoder))
+    marks = {}
+    if encoder.marks_defaults and (defaults := default_fields(value)):
+        marks[DEFAULTS] = [field.key for field in defaults]
     if isinstance(value, tuple):
-        return make_tag("namedtuple", **identity, **_encode_named_tuple(value, encoder))
-    return make_tag("record", **identity, **_encode_record(value, encoder))
+        return make_tag("namedtuple", **identity, **_encode_named_tuple(value, encoder), **marks)
+    return make_tag("record", **identity, **_encode_record(value, encoder), **marks)
 
 
 def decode(body: Body, decoder: Decoder) -> Any:
@@ -54,6 +60,14 @@ def decode(body: Body, decoder: Decoder) -> Any:
     if body["codec"] == "namedtuple":
         return _decode_named_tuple(decoder.class_of(body, tuple), body, decoder)
     return _decode_record(decoder.class_of(body), body, decoder)
+
+
+def without_unknown_defaults(stored: Any, body: Body, known: Container[str]) -> Any:
+    """Drop the stored fields that hold their default and that the class lacks. Their own classes may be missing too."""
+    ignored = [name for name in body.get(DEFAULTS, ()) if name not in known]
+    if not ignored:
+        return stored
+    return {name: part for name, part in stored.items() if name not in ignored}
 
 
 def removed_field(cls: type, name: str) -> CodecError:
@@ -126,10 +140,10 @@ def _encode_named_tuple(value: Any, encoder: Encoder) -> Body:
 
 
 def _decode_named_tuple(cls: Any, body: Body, decoder: Decoder) -> Any:
-    items = decoder.decode(body["value"])
     if "fields" not in body:
-        return cls._make(items)
-    fields = dict(zip(body["fields"], items, strict=True))
+        return cls._make(decoder.decode(body["value"]))
+    stored = dict(zip(body["fields"], body["value"], strict=True))
+    fields = decoder.decode(without_unknown_defaults(stored, body, cls._fields))
     if removed := fields.keys() - cls._fields:
         raise removed_field(cls, min(removed))
     fields = cls._field_defaults | fields
@@ -190,7 +204,7 @@ def _decode_record(cls: Any, body: Body, decoder: Decoder) -> Any:
     if is_model(cls) or issubclass(cls, tuple):
         raise _changed_class(cls, "has become another kind of class", "keep the old class")
     names = _stored_names(cls)
-    fields = decoder.decode(body["value"])
+    fields = decoder.decode(without_unknown_defaults(body["value"], body, names))
     if removed := fields.keys() - names.keys():
         raise removed_field(cls, min(removed))
     attributes = {names[key]: part for key, part in fields.items()}

@@ -339,6 +339,13 @@ def _pop_step_name(kwargs: dict[str, Any], params: Any) -> str | None:
     return str(kwargs.pop("name")) if "name" in kwargs and "name" not in params else None
 
 
+def _check_stable_name(name: object) -> str:
+    if not (isinstance(name, str) and name.isidentifier()):
+        hint = 'use a name that a function could have, without its module: `name="send_mail"`'
+        raise Misuse(f"{name!r:.80} cannot be the `name` of a task", hint, code="GR604")
+    return name
+
+
 def _param_names(function: Any) -> Iterable[str]:
     """Return the parameter names of a function, or the `config` fields of a class node."""
     if not isinstance(function, type):
@@ -349,11 +356,16 @@ def _param_names(function: Any) -> Iterable[str]:
         return ()
 
 
+task_modules: set[str] = set()
+"""The names of the modules that have defined a task. An app searches them for one that has moved."""
+
+
 class Task(Generic[P, R]):
     """A function or class node decorated with `task`.
 
     Attributes:
         function: The undecorated function, with its original signature.
+        stable_name: The `name` that the decorator declares, or an empty string.
     """
 
     function: Callable[P, Any]
@@ -361,8 +373,15 @@ class Task(Generic[P, R]):
     def __init__(self, function: Callable[P, Any], keys: dict[str, Argument]) -> None:
         functools.update_wrapper(self, function)
         self.function = self.__graft_function__ = function
-        self._keys = keys
+        self._keys = {key: option for key, option in keys.items() if key != "name"}
+        self.stable_name = _check_stable_name(keys["name"].value) if "name" in keys else ""
+        task_modules.add(getattr(function, "__module__", None) or "")
         self._params = _param_names(function)
+
+    @property
+    def step_name(self) -> str:
+        """The default name of its steps."""
+        return self.stable_name or self.function.__name__
 
     @classmethod
     def with_options(cls, function: Callable[P, Any], options: dict[str, Any]) -> Self:
@@ -441,7 +460,7 @@ class Task(Generic[P, R]):
         flow = current_recording(f"`{_function_name(self.function)}`")
         name = _pop_step_name(kwargs, self._params)
         more["keys"] = self._keys | more.get("keys", {})
-        return Planned(flow.add("python", self, name, self.function.__name__, args=args, kwargs=kwargs, **more))
+        return Planned(flow.add("python", self, name, self.step_name, args=args, kwargs=kwargs, **more))
 
 
 class _TaskDecorator(Protocol):
@@ -479,7 +498,8 @@ def task(function: Any = None, /, **keys: Any) -> Any:
 
     Args:
         function: A module-level function (sync or async) or class node.
-        **keys: Step options, as on a node in a flow file: `timeout`, `retry`, `cache`, `effect` and so on.
+        **keys: Step options, as on a node in a flow file: `timeout`, `retry`, `cache`, `effect` and so on. `name`
+            names its steps and identifies it in the history of a run, so that its function can be renamed.
 
     Example::
 

@@ -32,7 +32,7 @@ def arguments_for_compiled(
     """
     plan = _without_secrets(started.plan, secrets)
     is_object = isinstance(flow, FlowFunction)
-    program = Program(plan, Path(), None, None, is_object, param_types=started.param_types)
+    program = Program(plan, Path(started.base), None, None, is_object, param_types=started.param_types)
     return _submitted(_convert(program, flow, stored, services), stored)
 
 

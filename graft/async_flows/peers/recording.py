@@ -14,7 +14,7 @@ import msgspec
 from graft.async_flows.peers.outcomes import USAGE_ERRORS
 from graft.async_flows.pending import StepCall
 from graft.async_flows.services import Services, StartedFlow
-from graft.async_flows.specs import DERIVED_PREFIX, PeerCall, StartableFlow, is_deployed
+from graft.async_flows.specs import DERIVED_PREFIX, PeerCall, StartableFlow, is_deployed, marked_arguments
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan, Tree, encode
 from graft.plan.actions import Action, FailAction, PeerAction
@@ -69,7 +69,7 @@ def _derived_params(
     from graft.async_flows.peers import params  # lazy: it imports the library
 
     stored = {}
-    for name, value in call.arguments.items():
+    for name, value in marked_arguments(call.arguments | call.marks).items():
         if name.startswith(PARAM_PREFIX):
             stored[name.removeprefix(PARAM_PREFIX)] = value
     if started is None:

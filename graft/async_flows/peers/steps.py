@@ -16,8 +16,10 @@ from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.steps import FlowAwaitable, await_call, check_awaited, prepare_call
 from graft.errors import UsageError
 from graft.plan.calls import REQUEST_NAME, invalid_request_name, signal_text
+from graft.plan.defaults import PATHS_ARGUMENT
 from graft.plan.peers import MAX_MESSAGE_BYTES
 from graft.plan.tags import escape_input
+from graft.values.defaults import default_paths
 from graft_dsl.grammar.names import sanitize_name
 
 
@@ -58,8 +60,11 @@ class PeerStep(FlowAwaitable):
             self._seconds = None
         call = prepare_call(loop, spec)
         assert isinstance(call, StepCall)
-        call.arguments |= message or {}
-        spec.arguments |= message or {}
+        message = dict(message or {})
+        if paths := message.pop(PATHS_ARGUMENT, None):
+            call.marks[PATHS_ARGUMENT] = paths
+        call.arguments |= message
+        spec.arguments |= message
         self._call = call
         super().__init__(loop, function)
 
@@ -103,6 +108,8 @@ def message_arguments(
             problem = f"the {kind} `{name}` has {len(encoded):,} bytes; a flow can send at most {MAX_MESSAGE_BYTES:,}"
             raise UsageError(problem, hint="send a reference to the data, or pass it as a param of a new run")
         arguments["data"] = escape_input(msgspec.json.decode(encoded))
+        if loop.services.release:
+            arguments[PATHS_ARGUMENT] = default_paths(data)
     return arguments
 
 

@@ -5,22 +5,25 @@ that of a plain dict is its keys, because those are data: a cart with another it
 record (a dataclass, an attrs class, a struct, a named tuple or a model) is only its class. So a call has gained
 arguments or fields, and has changed in no other way, exactly if it still has all its recorded facts.
 
+After a rollback, a call may also have lost a field that held its default. The facts within such a field are *optional*:
+a call must have them only if it has the field.
+
 A class counts under its current name, so one that has moved is the same as long as its old name is an alias.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from graft.async_flows.replay.divergence import describe_arguments
+from graft.plan.defaults import DEFAULTS, RECORD_CODECS, FieldPath, walk_json
 from graft.plan.tags import CONTENT, TAG, Body, tag_body
 
-_RECORD_CODECS: Final = ("record", "namedtuple", "pydantic.model")
-_RECORD_MARKS: Final = tuple(b'"codec":"%b"' % codec.encode() for codec in _RECORD_CODECS)
+_RECORD_MARKS: Final = tuple(b'"codec":"%b"' % codec.encode() for codec in RECORD_CODECS)
 _CLASS_KEYS: Final = ("codec", "type", "generic", "arguments")
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 
@@ -40,10 +43,32 @@ class _Part(NamedTuple):
     value: Any
     # Its JSON if it contains no record, or else the JSON of its shape.
     content: bytes
+    # The path of the innermost field around it that holds its default, or "".
+    default_field: str = ""
 
     @property
     def fact(self) -> Fact:
         return blake2b(self.path.encode(errors="replace") + b"\0" + self.content, digest_size=16).digest()
+
+
+class Facts(NamedTuple):
+    """The facts of one call."""
+
+    required: frozenset[Fact]
+    # The optional facts, each with the path of the field that holds its default.
+    optional: dict[Fact, str]
+    # The paths of all the values.
+    paths: frozenset[str]
+
+    def keeps_defaults_of(self, recorded: Facts) -> bool:
+        """Return whether this new call has a recorded call's optional facts, as far as it has their fields."""
+        return all(fact in self.required or path not in self.paths for fact, path in recorded.optional.items())
+
+
+def message_facts(payload: Any, defaults: Collection[FieldPath]) -> frozenset[Fact]:
+    """Return a fact for each scalar of a message outside its `defaults`. Its JSON does not tell records from dicts."""
+    scalars = ((path, part) for path, part in walk_json(payload, defaults) if type(part) not in (dict, list))
+    return frozenset(_Part(repr(path), part, _encode(part)).fact for path, part in scalars)
 
 
 class ArgumentReader:
@@ -75,14 +100,18 @@ class ArgumentReader:
             return self._current_name(expression)
         return expression
 
-    def facts(self, arguments: Mapping[str, Any]) -> frozenset[Fact]:
-        """Return the facts of a call."""
-        return frozenset(part.fact for part in self._all_parts(arguments))
+    def facts(self, arguments: Mapping[str, Any]) -> Facts:
+        """Return the facts of a call. Only marked arguments have optional ones."""
+        parts = list(self._all_parts(arguments))
+        required = frozenset(part.fact for part in parts if not part.default_field)
+        optional = {part.fact: part.default_field for part in parts if part.default_field}
+        return Facts(required, optional, frozenset(part.path for part in parts))
 
     def describe_change(self, recorded: Mapping[str, Any], replayed: Mapping[str, Any]) -> str:
         """Describe the first difference that is not an added argument or field, or return "" if there is none."""
         facts = self.facts(replayed)
-        earlier = next((part for part in self._all_parts(recorded) if part.fact not in facts), None)
+        lost = (part for part in self._all_parts(recorded) if part.fact not in facts.required)
+        earlier = next((part for part in lost if not part.default_field or part.default_field in facts.paths), None)
         if earlier is None:
             return ""
         path = earlier.path
@@ -102,16 +131,17 @@ class ArgumentReader:
         for name, value in arguments.items():
             yield from self._parts(name, self.with_current_names(value))
 
-    def _parts(self, path: str, value: Any) -> Iterator[_Part]:
+    def _parts(self, path: str, value: Any, default_field: str = "") -> Iterator[_Part]:
         """Yield a value and, if it contains a record, the values within it."""
         data = _encode(value)
         if not _has_record(data):
-            yield _Part(path, value, data)
+            yield _Part(path, value, data, default_field)
             return
         shape, children = self._split(value)
-        yield _Part(path, value, b"shape " + _encode(shape))
+        yield _Part(path, value, b"shape " + _encode(shape), default_field)
+        defaults = {f".{name}" for name in (tag_body(value) or {}).get(DEFAULTS, ())}
         for suffix, child in children.items():
-            yield from self._parts(path + suffix, child)
+            yield from self._parts(path + suffix, child, path + suffix if suffix in defaults else default_field)
 
     def _split(self, value: Any) -> tuple[Any, dict[str, Any]]:
         """Return the shape of a container, and its children by what they add to its path."""
@@ -120,7 +150,7 @@ class ArgumentReader:
             return sorted(value), {f"[{key!r}]": item for key, item in value.items()}
         if body is None:
             return len(value), {f"[{index}]": item for index, item in enumerate(value)}
-        if body["codec"] in _RECORD_CODECS:
+        if body["codec"] in RECORD_CODECS:
             shape = {key: body.get(key) for key in _CLASS_KEYS}
             return shape, {f".{name}": field for name, field in self._fields(body).items()}
         shape = {key: item for key, item in body.items() if key not in CONTENT}

@@ -25,10 +25,12 @@ from graft.async_flows.replay import divergence
 from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.replay.edited_calls import RecordedCall, argument_reader
 from graft.async_flows.replay.releases import OtherReleases
+from graft.async_flows.replay.renames import argument_names, by_name, describe_type
 from graft.async_flows.specs import PeerCall, without_derived
 from graft.async_flows.step_loop import StepLoop, encode_arguments
 from graft.errors import GraftError
 from graft.plan.calls import Call, CallDetails, PageEntry
+from graft.plan.defaults import without_marks
 from graft.statuses import CANCELLED_BY_FLOW
 
 _OTHER_RELEASE: Final = (
@@ -65,31 +67,32 @@ class ReplayCheck:
         self._is_edited |= recorded.release != self._loop.services.release
         call = self._calls.unrecorded.find(recorded)
         if call is None and entry.details is not None and recorded.template:
-            call = self._find_with_moved_classes(entry)
+            call = self._find_renamed(entry)
         if call is not None:
             self._calls.pair(call, recorded, entry.ordinal, entry.path)
         elif entry.details is not None and self.other_releases.has_made(recorded):
             self.other_releases.defer(entry)
         else:
-            raise self._unmatched(recorded, entry.details)
+            error = self._unmatched(recorded, entry.details)
+            error.needs_details = entry.details is None and bool(recorded.template)
+            raise error
         self.other_releases.note_entry(entry.ordinal, call)
 
-    def _find_with_moved_classes(self, entry: PageEntry) -> StepCall | None:
-        """Return a new call that differs from a recorded one only in having other names for the same classes."""
-        recorded = RecordedCall(entry, self._loop.services, self._reader)
+    def _find_renamed(self, entry: PageEntry) -> StepCall | None:
+        """Return a new call that only has other names for the task, the arguments or the classes of a recorded one."""
+        recorded = RecordedCall(entry, self._loop.services)
         # These are deferred, and then paired without taking quadratic time if a map has also been edited.
         if self.other_releases.has_made(recorded.call):
             return None
-        stored = recorded.arguments()
-        arguments = self._reader.with_current_names(stored)
-        if arguments == stored:
-            return None
-        expected = encode_arguments(arguments)
+        # A worker of version 0.4 passes on the marks of a result.
+        expected = self._reader.with_current_names(without_marks(recorded.arguments()))
         for call in self._calls.unrecorded:
-            if not (isinstance(call, StepCall) and call.spec.name == recorded.call.name):
+            if not (isinstance(call, StepCall) and call.spec.name in (recorded.call.name, recorded.current_name)):
                 continue
-            is_equal = encode_arguments(self._reader.with_current_names(call.arguments)) == expected
-            if is_equal and recorded.has_identity_of(call):
+            names = argument_names([call.spec])
+            arguments = by_name(self._reader.with_current_names(call.arguments), names)
+            is_equal = encode_arguments(arguments) == encode_arguments(by_name(expected, names))
+            if is_equal and recorded.has_secrets_of(call) and recorded.has_identity_of(call):
                 return call
         return None
 
@@ -173,10 +176,8 @@ class ReplayCheck:
         if not (isinstance(call, StepCall) and recorded.template and call.spec.name == recorded.name):
             return self._diverged(earlier, now)
         if details is not None:
-            return self._diverged(earlier, now, self._difference(call, details))
-        error = self._diverged(earlier, now)
-        error.needs_details = True
-        return error
+            return self._diverged(earlier, now, self._difference(call, details) or describe_type(call.spec))
+        return self._diverged(earlier, now)
 
     def _difference(self, call: StepCall, details: CallDetails) -> str:
         """Describe the first difference between a call and a recorded one, or return "" if it cannot be seen."""

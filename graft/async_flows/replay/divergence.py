@@ -33,7 +33,7 @@ class Diverged(GraftError):
     """A replay does not match the journal.
 
     Attributes:
-        needs_details: The message could name the difference if the journal's entry had its `details`.
+        needs_details: With the `details` of the journal's entry, the call may match, or the difference can be named.
     """
 
     needs_details = False

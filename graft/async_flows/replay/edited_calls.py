@@ -4,6 +4,8 @@ A new call can stand for a recorded one that it *extends*: it has only gained ar
 task declares `arguments_may_change`, it can also stand for one with other arguments, provided that it has kept every
 fact of that call which any candidate has kept.
 
+A task that was renamed is the same task if its recorded target still leads to it. For other names, see `renames`.
+
 A wrong pair would give one call the result of another. So the arguments alone must decide it, in both directions: a
 recorded call has one candidate, and no different recorded call wants that. Branches and order only choose among equal
 calls, as in `matching`, because an edit may have changed them.
@@ -14,18 +16,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property, lru_cache
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from attrs import evolve
 
 from graft.async_flows.pending import StepCall
-from graft.async_flows.replay.arguments import ArgumentReader, Fact
+from graft.async_flows.replay.arguments import ArgumentReader, Fact, Facts, message_facts
+from graft.async_flows.replay.renames import aliased_annotations, argument_names, by_name
 from graft.async_flows.services import Services
-from graft.async_flows.specs import UNDO_PREFIX, without_derived
+from graft.async_flows.specs import UNDO_PREFIX, PeerCall, marked_arguments, without_derived
 from graft.async_flows.step_loop import call_digest, encode_arguments
 from graft.plan import Node, Plan, decode
 from graft.plan.actions import FlowAction, PeerAction, PythonAction
 from graft.plan.calls import PageEntry
+from graft.plan.defaults import PATHS_ARGUMENT, FieldPath, differs_only_in_defaults
 from graft.plan.tags import Body
 from graft.values.classes import class_reference
+from graft_dsl.grammar.names import sanitize_name
+from graft_dsl.python.steps import Task
+
+_PAYLOAD: Final = "data"  # the argument with a message to another run
 
 
 @lru_cache(maxsize=256)
@@ -60,7 +70,7 @@ def argument_reader(services: Services) -> ArgumentReader:
 class RecordedCall:
     """A recorded call with its details. What needs its arguments may raise the errors of `Services.load`."""
 
-    def __init__(self, entry: PageEntry, services: Services, reader: ArgumentReader) -> None:
+    def __init__(self, entry: PageEntry, services: Services) -> None:
         assert entry.call is not None
         assert entry.details is not None
         self.call = entry.call
@@ -68,7 +78,6 @@ class RecordedCall:
         self.path = entry.path
         self.details = entry.details
         self._services = services
-        self._reader = reader
         # For each `StepSpec.identity` that was tried, whether the call has it.
         self._identities: dict[str, bool] = {}
 
@@ -76,27 +85,96 @@ class RecordedCall:
     def template(self) -> Plan:
         return decode_template(self.details.template.encode())
 
+    def stored(self) -> dict[str, Any]:
+        """Load the stored arguments, with the derived ones. They may be large, so they are not kept."""
+        stored: dict[str, Any] = self._services.load(self.details.arguments)
+        return stored
+
     def arguments(self) -> dict[str, Any]:
-        """Load the stored arguments. They may be large, so they are not kept."""
-        return without_derived(self._services.load(self.details.arguments))
+        """Load the arguments that the digest covers."""
+        return without_derived(self.stored())
+
+    @property
+    def is_peer_call(self) -> bool:
+        return isinstance(self.template.root.nodes[0].action, PeerAction)
 
     @cached_property
-    def facts(self) -> frozenset[Fact]:
-        return self._reader.facts(self.arguments())
+    def current_name(self) -> str:
+        """The name that its step would get now, which differs if it was named after a task that has been renamed."""
+        if self._task is None or self.call.name != sanitize_name(self._task_name.rpartition(".")[2]):
+            return self.call.name
+        return sanitize_name(self._task.step_name)
+
+    @cached_property
+    def _target(self) -> str:
+        action = self.template.root.nodes[0].action
+        return action.target if isinstance(action, PythonAction) else ""
+
+    @property
+    def _task_name(self) -> str:
+        return self._target.rpartition(":")[2]
+
+    @cached_property
+    def _task(self) -> Task[..., Any] | None:
+        """The task that its target leads to now."""
+        found = self._services.find_target(self._target) if self._target else None
+        # There may be decorators above `@task`.
+        while found is not None and not isinstance(found, Task):
+            found = getattr(found, "__wrapped__", None)
+        return found
+
+    def _leads_to(self, new: StepCall) -> bool:
+        task = new.spec.target
+        return isinstance(task, Task) and self._task is not None and self._task.function is task.function
 
     def has_identity_of(self, new: StepCall) -> bool:
-        """Return whether a new call differs from this one at most in its stored arguments, and by added secrets."""
-        identity = new.identity(self._argument_names)
+        """Return whether a new call differs from this one at most in stored arguments, added secrets and aliases."""
+        return any(map(self._has_identity, self._former_identities(new)))
+
+    def has_secrets_of(self, new: StepCall) -> bool:
+        """Return whether this call has each argument in which a new one passes a secret."""
+        names = argument_names([new.spec])
+        return by_name(new.spec.expressions, names).keys() <= by_name(dict.fromkeys(self._argument_names), names).keys()
+
+    def _has_identity(self, identity: str) -> bool:
         if identity not in self._identities:
             self._identities[identity] = call_digest(identity, encode_arguments(self.arguments())) == self.call.digest
         return self._identities[identity]
 
+    def _former_identities(self, new: StepCall) -> Iterator[str]:
+        """Yield the identities that a new call may have had when this one was recorded."""
+        spec = new.spec
+        recorded = self._argument_names
+        if spec.expressions:
+            names = argument_names([spec])
+            spellings = by_name({name: name for name in recorded}, names)
+            spec = evolve(spec, expressions=by_name(by_name(spec.expressions, names), spellings))
+        names_modules = new.history_version == 0
+        yield spec.identity(recorded, names_modules=names_modules)
+        if self._leads_to(new):
+            yield spec.identity(recorded, names_modules=names_modules, former_name=self._task_name)
+        if spec.has_python_type:
+            for annotation in aliased_annotations(spec.options["returns"]):
+                aliased = evolve(spec, options=spec.options | {"returns": annotation})
+                yield aliased.identity(recorded, names_modules=names_modules)
+
     def may_change_to(self, new: StepCall) -> bool:
         """Return whether a new call is of the same task, and both allow its arguments to differ."""
-        node = self.template.root.nodes[0]
-        if not new.spec.arguments_may_change or node.effect == "once" or not isinstance(node.action, PythonAction):
+        task = new.spec.target
+        if not (new.spec.arguments_may_change and isinstance(task, Task)):
             return False
-        return node.action.target.rpartition(":")[2] == getattr(new.spec.target, "__qualname__", "")
+        is_same = self._task_name == (task.stable_name or task.function.__qualname__) or self._leads_to(new)
+        return is_same and self.template.root.nodes[0].effect != "once"
+
+    def has_message_of(self, new: StepCall) -> bool:
+        """Return whether a new call sends the same message to another run, if any, apart from fields with defaults."""
+        if not self.is_peer_call:
+            return True
+        stored = self.stored()
+        payload = new.arguments.get(_PAYLOAD)
+        return differs_only_in_defaults(
+            stored.get(_PAYLOAD), _default_paths(stored), payload, _default_paths(new.marks)
+        )
 
     @cached_property
     def _argument_names(self) -> set[str]:
@@ -110,10 +188,14 @@ def _argument_names(node: Node | None, prefix: str) -> set[str]:
     return {prefix + key[1] for key, _ in node.action.with_[1:]}
 
 
+def _default_paths(stored: dict[str, Any]) -> set[FieldPath]:
+    return set(map(tuple, stored.get(PATHS_ARGUMENT, ())))
+
+
 class _EqualCalls(NamedTuple):
     """The new calls that have one digest."""
 
-    facts: frozenset[Fact]
+    facts: Facts
     # An ordered set, which is never empty.
     calls: dict[StepCall, None]
 
@@ -121,17 +203,43 @@ class _EqualCalls(NamedTuple):
 class Candidates:
     """New calls of one name, indexed by their facts so that a large map does not take quadratic time."""
 
-    def __init__(self, calls: Iterable[StepCall], reader: ArgumentReader) -> None:
+    def __init__(self, calls: list[StepCall], reader: ArgumentReader) -> None:
+        self._reader = reader
+        self._names = argument_names(call.spec for call in calls)
+        self._recorded_facts: dict[int, Facts] = {}
         self._by_digest: dict[int, _EqualCalls] = {}
         # The digests of the calls that have each fact. The sets are never empty.
         self._by_fact: dict[Fact, set[int]] = {}
         for call in calls:
             digest = call.started.digest
             if digest not in self._by_digest:
-                self._by_digest[digest] = _EqualCalls(reader.facts(call.arguments), {})
-                for fact in self._by_digest[digest].facts:
+                facts = self._read_facts(call.arguments, is_peer_call=isinstance(call.spec.target, PeerCall))
+                self._by_digest[digest] = _EqualCalls(facts, {})
+                for fact in facts.required:
                     self._by_fact.setdefault(fact, set()).add(digest)
             self._by_digest[digest].calls[call] = None
+
+    def __bool__(self) -> bool:
+        return bool(self._by_digest)
+
+    def _read_facts(self, stored: dict[str, Any], *, is_peer_call: bool) -> Facts:
+        arguments = by_name(marked_arguments(stored), self._names)
+        if not (is_peer_call and _PAYLOAD in arguments):
+            return self._reader.facts(arguments)
+        message = message_facts(arguments.pop(_PAYLOAD), _default_paths(stored))
+        facts = self._reader.facts(arguments)
+        return facts._replace(required=facts.required | message)
+
+    def _facts_of(self, recorded: RecordedCall) -> Facts:
+        if recorded.ordinal not in self._recorded_facts:
+            facts = self._read_facts(recorded.stored(), is_peer_call=recorded.is_peer_call)
+            self._recorded_facts[recorded.ordinal] = facts
+        return self._recorded_facts[recorded.ordinal]
+
+    def describe_change(self, recorded: RecordedCall, call: StepCall) -> str:
+        """Describe the first difference in their arguments that keeps a call from extending a recorded one."""
+        earlier = by_name(marked_arguments(recorded.stored()), self._names)
+        return self._reader.describe_change(earlier, by_name(call.arguments, self._names))
 
     def discard(self, call: StepCall) -> None:
         """Remove a call that has been paired, if it is among them."""
@@ -143,27 +251,33 @@ class Candidates:
         if equal.calls:
             return
         del self._by_digest[digest]
-        for fact in equal.facts:
+        for fact in equal.facts.required:
             self._by_fact[fact].remove(digest)
             if not self._by_fact[fact]:
                 del self._by_fact[fact]
 
     def extending(self, recorded: RecordedCall) -> Iterator[StepCall]:
         """Yield the calls that extend a recorded one, leaving out equal ones."""
-        if not recorded.facts <= self._by_fact.keys():
-            return iter(())
-        return filter(recorded.has_identity_of, self._having(recorded.facts))
+        facts = self._facts_of(recorded)
+        if not facts.required <= self._by_fact.keys():
+            return
+        for call in self._having(facts.required):
+            keeps_defaults = self._by_digest[call.started.digest].facts.keeps_defaults_of(facts)
+            if keeps_defaults and recorded.has_identity_of(call) and recorded.has_message_of(call):
+                yield call
 
     def changing(self, recorded: RecordedCall) -> Iterator[StepCall]:
         """Yield the calls that may be a recorded one with other arguments, leaving out equal ones."""
-        kept = [fact for fact in recorded.facts if fact in self._by_fact]
+        facts = self._facts_of(recorded)
+        kept = [fact for fact in (*facts.required, *facts.optional) if fact in self._by_fact]
         return filter(recorded.may_change_to, self._having(kept))
 
     def closest(self, recorded: RecordedCall) -> StepCall | None:
         """Return the call that has most in common with a recorded one, for a message."""
         if not self._by_digest:
             return None
-        equal = max(self._by_digest.values(), key=lambda equal: len(equal.facts & recorded.facts))
+        facts = self._facts_of(recorded).required
+        equal = max(self._by_digest.values(), key=lambda equal: len(equal.facts.required & facts))
         return next(iter(equal.calls))
 
     def pair(

@@ -16,6 +16,7 @@ from typing import Final
 from graft.async_flows.pending import PendingCall, StepCall, describe_call
 from graft.async_flows.replay.divergence import Diverged, describe_templates
 from graft.async_flows.replay.edited_calls import Candidates, RecordedCall, argument_reader, decode_template
+from graft.async_flows.replay.renames import describe_type
 from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop
 from graft.errors import GraftError
@@ -25,7 +26,7 @@ from graft.plan.calls import REMOVED_START, Call, JournalPage, PageEntry
 
 _ROLL_BACK: Final = "roll back, or keep the old call under `if not graft.patched(…)`"
 _CHANGED: Final = (
-    f"a release may add arguments and fields to a recorded call, but not change any: {_ROLL_BACK}; "
+    f"a release may add arguments, and fields with defaults, to a recorded call, but not change any: {_ROLL_BACK}; "
     "if the recorded result of a task stays valid, declare `@task(arguments_may_change=True)`"
 )
 _AMBIGUOUS: Final = f"concurrent calls of one name must keep an argument that tells them apart: {_ROLL_BACK}"
@@ -62,8 +63,11 @@ class OtherReleases:
 
     def defer(self, entry: PageEntry) -> None:
         """Keep a `call` entry with details for `pair_deferred`."""
-        recorded = RecordedCall(entry, self._loop.services, self._reader)
-        self._deferred.setdefault(_key_of(recorded.call), []).append(recorded)
+        recorded = RecordedCall(entry, self._loop.services)
+        key = _key_of(recorded.call)
+        if not self._candidates_for(key):
+            key = (recorded.current_name, recorded.call.cause)
+        self._deferred.setdefault(key, []).append(recorded)
 
     def pair_deferred(self) -> RecordedCall | None:
         """Pair the deferred calls, and return the first that has no new call of its name. Raises Diverged."""
@@ -83,7 +87,7 @@ class OtherReleases:
         if key not in self._candidates:
             _, cause = key
             self._candidates = {other: kept for other, kept in self._candidates.items() if other[1] == cause}
-            calls = (call for call in self._new_calls() if _key_of(call.started) == key)
+            calls = [call for call in self._new_calls() if _key_of(call.started) == key]
             self._candidates[key] = Candidates(calls, self._reader)
         return self._candidates[key]
 
@@ -97,9 +101,9 @@ class OtherReleases:
             return
         if recorded.may_change_to(call) or any(candidates.extending(recorded)):
             raise self._ambiguous(recorded)
-        difference = self._reader.describe_change(recorded.arguments(), call.arguments)
+        difference = candidates.describe_change(recorded, call)
         if not difference and (template := self._template_of(call)):
-            difference = describe_templates(recorded.details.template.encode(), template)
+            difference = describe_templates(recorded.details.template.encode(), template) or describe_type(call.spec)
         now = "; ".join(filter(None, (f"calls {call.describe()}", difference)))
         raise self._diverged(recorded, now, _CHANGED)
 
@@ -109,7 +113,7 @@ class OtherReleases:
         """Read the next page of removed calls. The last one is empty."""
         for entry in page.entries:
             if entry.details is not None:
-                self._removed[entry.ordinal] = RecordedCall(entry, self._loop.services, self._reader)
+                self._removed[entry.ordinal] = RecordedCall(entry, self._loop.services)
         self.next_removed = None
         if page.entries:
             self.next_removed = REMOVED_START + page.entries[-1].ordinal + 1
@@ -121,9 +125,12 @@ class OtherReleases:
             call.repeats = 0
             if not call.cancelled_at:
                 new_calls.setdefault(call.spec.name, []).append(call)
+        removed: dict[str, list[RecordedCall]] = {}
+        for recorded in self._removed.values():
+            name = recorded.call.name if recorded.call.name in new_calls else recorded.current_name
+            removed.setdefault(name, []).append(recorded)
         for name, calls in new_calls.items():
-            removed = [recorded for recorded in self._removed.values() if recorded.call.name == name]
-            self._find_repeats_among(removed, calls)
+            self._find_repeats_among(removed.get(name, []), calls)
 
     def _find_repeats_among(self, removed: list[RecordedCall], calls: list[StepCall]) -> None:
         # The engine pairs equal calls by itself, in order.

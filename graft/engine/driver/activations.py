@@ -21,8 +21,10 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import replace
 
+from graft.engine.calls import RENAMED_REPEAT_RULES
 from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
+from graft.engine.driver.state.param_history import declared_params, param_histories
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import plan_graph
@@ -51,6 +53,7 @@ from graft.plan.calls import (
     JournalPage,
     NewCall,
     PageEntry,
+    ParamHistory,
     Reply,
     decode_activation,
     encode_activation,
@@ -90,7 +93,8 @@ def with_coroutine(inline: Node, function: Node) -> Node:
 class JournalReader:
     """A builder of the pages of one scope's journal."""
 
-    def __init__(self, values: Values, view: StateView, scope: Scope) -> None:
+    def __init__(self, values: Values, view: StateView, scope: Scope, *, is_trial: bool = False) -> None:
+        self._is_trial = is_trial
         self._values = values
         self._view = view
         self._scope = scope
@@ -146,6 +150,7 @@ class JournalReader:
         page_entry = PageEntry(entry.kind, entry.ordinal, entry.number, entry.salt)
         if entry.kind == "start":
             page_entry.value = self._exact_params()
+            page_entry.params = self._param_histories(page_entry.value)
         elif entry.kind == "call":
             page_entry.call = journal.calls[entry.ordinal].call
             page_entry.path = self._values.paths.path(scope.run, scope.no, entry.ordinal)
@@ -217,6 +222,18 @@ class JournalReader:
             data = self._view.get("values", value_key(scope.run, scope.no, NONE, ARGUMENTS))
             tables.append(decode_stored(data or b"{}"))
         return tables
+
+    def _param_histories(self, tables: list[dict[str, Any]]) -> dict[str, ParamHistory] | None:
+        """Return the `PageEntry.params` of the flow, given its `_exact_params`."""
+        run = self._values.run(self._scope.run)
+        if split_app_base(run.base) is None:
+            return None
+        block = self._values.graph(self._scope).block
+        if self._scope.parent_scope != NONE:
+            return declared_params(block)
+        # The names in a table that was spilled as a whole are unknown.
+        restarted = [name for table in tables if isinstance(table, dict) for name in table]
+        return param_histories(self._view, run, block, restarted, is_trial=self._is_trial)
 
     def _exception(self, step: Step, node: Node) -> Any:
         """Return the stored exception of a task or a sub-flow, the `PeerFailure` of a call of a peer, or None."""
@@ -346,6 +363,13 @@ class Activations:
         is_known = not call.template or call.template in journal.templates or call.template in activation.templates
         if not is_known or not _NAME.fullmatch(call.name) or call.sleep_ms > MAX_DURATION_MS:
             raise ValueError(f"the call {call.name!r} is malformed")
+        is_renamed = new.repeats in journal.calls and journal.calls[new.repeats].call.name != call.name
+        if is_renamed and self._values.rules < RENAMED_REPEAT_RULES:
+            # As a new call, it would repeat the work of the removed one under another idempotency key.
+            raise InvalidAddition(
+                f"retrying a call of the renamed task `{call.name}` needs cluster version 14\n"
+                "upgrade every member, run `graft member finalize-upgrade`, and then retry the run"
+            )
         if not new.repeats:
             previous = journal.latest.get(call.name)
             row = self._values.arguments.encode(scope.run, scope.no, previous, bytes(new.arguments))

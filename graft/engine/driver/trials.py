@@ -106,7 +106,7 @@ def trial_page(
     values: Values, view: StateView, replay: Replay, start: int, identity: str, *, is_upgrade: bool = False
 ) -> JournalPage:
     """Return the page of a trial's journal that begins at the index `start`."""
-    reader = JournalReader(values, view, replay.scope)
+    reader = JournalReader(values, view, replay.scope, is_trial=True)
     page = reader.page(replay.journal, replay.history, start, is_requested=start > 0)
     page.identity = identity
     page.is_trial = True

@@ -26,7 +26,7 @@ from graft.async_flows.specs import StartableFlow, StepSpec
 from graft.async_flows.templates import template_of
 from graft.expressions import ProgramCache
 from graft.plan import Node, decode, encode
-from graft.plan.calls import JournalPage, PageEntry
+from graft.plan.calls import JournalPage, PageEntry, ParamHistory
 from graft.plan.tags import displayed
 from graft.sim.in_process.attempts import InlineAttempt
 from graft.sim.in_process.nondeterminism import Read, Readings, imported_sources, reading
@@ -95,9 +95,9 @@ class SimulatedHost(FlowHost):
         super().__init__(attempt, function, history.page)
         self._program, self._history = program, history
 
-    def bind_params(self) -> dict[str, Any]:
+    def bind_params(self, passed: dict[str, Any], histories: dict[str, ParamHistory] | None) -> dict[str, Any]:
         if not self._history.params:
-            self._history.params = msgspec.json.encode(self.encode(super().bind_params(), True))
+            self._history.params = msgspec.json.encode(self.encode(super().bind_params(passed, histories), True))
         params: dict[str, Any] = self.decoder(True).decode(msgspec.json.decode(self._history.params))
         return params
 

@@ -20,6 +20,7 @@ from graft.plan import Tree
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import SCRATCH_VARIABLE
 from graft.plan.codec import encode_action
+from graft.plan.defaults import without_marks
 from graft.plan.records import CODE, FILES, INPUTS
 from graft.usercode.import_path import import_variables
 from graft.worker.cache.command_files import CommandFiles
@@ -250,5 +251,5 @@ def _inputs(attempt: RunningAttempt, function: PythonFunction | None) -> dict[st
     if function is not None and "[" in attempt.assignment.path and may_read_context(function, "step"):
         values["step"] = attempt.assignment.path
     if function is not None and function.state and attempt.assignment.state:
-        values["state"] = lookup("state")
+        values["state"] = without_marks(lookup("state"))
     return values

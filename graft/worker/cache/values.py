@@ -14,6 +14,7 @@ import msgspec
 from graft.expressions import brief, free_vars
 from graft.plan import Action, Node, Tree
 from graft.plan.actions import PythonAction, evaluated_fields
+from graft.plan.defaults import without_marks
 from graft.worker.failures import StepFailure
 
 DIGEST_BYTES: Final = 16
@@ -24,11 +25,11 @@ def input_values(node: Node, evaluate: Callable[[Tree], Any], lookup: Callable[[
     """Return the action's evaluated inputs, plus a function's map item and a loop's index."""
     values = {}
     for name, tree in _expressions(node.action).items():
-        values[name] = evaluate(tree)
+        values[name] = without_marks(evaluate(tree))
         if name in ("with_", "env") and tree[0] == "dict":  # the order of these names is part of the code
             values[name] = dict(sorted(values[name].items()))
     if node.for_each is not None and isinstance(node.action, PythonAction):
-        values["item"] = lookup(node.for_each.name)
+        values["item"] = without_marks(lookup(node.for_each.name))
     if node.repeat is not None:
         values["index"] = lookup("index")
     return values
@@ -37,7 +38,7 @@ def input_values(node: Node, evaluate: Callable[[Tree], Any], lookup: Callable[[
 def expression_part(node: Node, part: Tree, value: Any) -> tuple[str, bytes]:
     """Return the name and digest of a `${…}` part. Dict order counts unless no computed value can reach the step."""
     is_constant = not (node.needs or node.layers or has_computed_inputs(node.action))
-    return f"${{ {brief(part, MAX_NAME)} }}", digest_of(value, sort=is_constant)
+    return f"${{ {brief(part, MAX_NAME)} }}", digest_of(without_marks(value), sort=is_constant)
 
 
 def has_computed_inputs(action: Action) -> bool:

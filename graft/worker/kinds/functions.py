@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
+from graft.expressions import free_vars
 from graft.plan.actions import PythonAction
+from graft.plan.calls import ARGUMENTS
+from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
 from graft.usercode import ArgumentProblem, Context, NodeResult, PythonFunction, Skip, TargetProblem, resolve
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.by_value.run_copies import copy_for_run
@@ -257,7 +260,7 @@ async def bind_arguments(
 
     `resolve_task` finds the task of a check, for a caller that does not import code as a worker does.
     """
-    arguments = attempt.evaluate(action.with_)
+    arguments = _marked_arguments(attempt, action)
     is_exact = action.role == "call" and function.config is None
     if arguments:
         arguments = await attempt.stage_inputs(arguments, _stored_path if is_exact else str)
@@ -279,6 +282,16 @@ async def bind_arguments(
         first, *others = map(str, problem.args)
         raise StepFailure("python.TypeError", first, "\n".join(others)) from None
     return bound, await make_context(attempt) if function.context is not None else None
+
+
+def _marked_arguments(attempt: RunningAttempt, action: PythonAction) -> Any:
+    """Evaluate the arguments, with the marks that an app's flow has stored next to them (`graft.plan.defaults`)."""
+    arguments = attempt.evaluate(action.with_)
+    if attempt.assignment.app is None or ARGUMENTS not in free_vars(action.with_):
+        return arguments
+    if DEFAULTS_ARGUMENT not in attempt.assignment.lookup(ARGUMENTS):
+        return arguments
+    return with_marks(arguments, attempt.evaluate(("attr", ("var", ARGUMENTS), DEFAULTS_ARGUMENT)))
 
 
 def _stored_path(path: Path) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ import msgspec
 
 from graft.async_flows.execution import Execution
 from graft.async_flows.replay.divergence import Diverged
+from graft.async_flows.replay.params import check_unknown_params
 from graft.async_flows.reports import Report
 from graft.async_flows.services import Services, StartedFlow
 from graft.async_flows.specs import Closure, StartableFlow, StepSpec
@@ -21,11 +23,13 @@ from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.async_flows.values.flow_values import flow_of, restore_defaults
 from graft.errors import UsageError
 from graft.plan.actions import PythonAction
-from graft.plan.calls import Activation, JournalPage
+from graft.plan.calls import Activation, JournalPage, ParamHistory
+from graft.plan.defaults import default_values, with_marks, without_marks
 from graft.plan.spilled import INLINE_BYTES, spill_fields
 from graft.storage.blobs.payloads import BlobPayloads, DiscardedPayloads
 from graft.usercode.by_value.run_copies import unload_count
 from graft.usercode.functions import ArgumentProblem, PythonFunction
+from graft.usercode.importer import TargetProblem
 from graft.values import Decoder, Encoder
 from graft.values.encoding import Substitute
 from graft.values.run_time_classes import RunTimeClasses
@@ -181,14 +185,18 @@ class FlowHost(Services):
     def new_seed(self) -> int:
         return secrets.randbits(62) or 1
 
-    def bind_params(self) -> dict[str, Any]:
+    def bind_params(self, passed: dict[str, Any], histories: dict[str, ParamHistory] | None) -> dict[str, Any]:
         attempt = self._attempt
         action = attempt.assignment.node.action
         assert isinstance(action, PythonAction)
         params = attempt.evaluate(action.with_)
         hidden = attempt.assignment.hidden
         self._secret_params = {value: name for name, value in params.items() if type(value) is str and value in hidden}
-        if self.release:  # an earlier release may have had more params
+        if histories is not None:
+            check_unknown_params(params | passed, self._flow.params, histories)
+        if self.release:
+            # The params of a sub-flow are copies of its arguments, without their marks.
+            params = with_marks(params, default_values(passed))
             params = {name: value for name, value in params.items() if name in self._flow.params}
         decoder = self.decoder(False)
         try:
@@ -196,8 +204,18 @@ class FlowHost(Services):
         except ArgumentProblem as problem:
             first, *others = map(str, problem.args)
             raise StepFailure("python.TypeError", first, "\n".join(others)) from None
-        bound |= restore_defaults(self._flow, params, decoder)
+        bound |= restore_defaults(self._flow, without_marks(params), decoder)
         return {name: decoder.stabilize(value) for name, value in bound.items()}
+
+    def find_target(self, target: str) -> object:
+        app = self._attempt.resources.code.app_code
+        if app is None:
+            module, _, name = target.partition(":")
+            return getattr(sys.modules.get(module), name, None)
+        try:
+            return app.find(target)
+        except TargetProblem:
+            return None
 
     def secret_param(self, value: object) -> str | None:
         if type(value) is not str:
@@ -217,7 +235,7 @@ class FlowHost(Services):
     def encode_and_discard(self, value: object, substitute: Substitute) -> None:
         loop = self.execution.loop
         store = None if self._attempt.payloads is None else DiscardedPayloads()
-        encoder = Encoder(store, pickle=loop.allows_pickle)
+        encoder = Encoder(store, pickle=loop.allows_pickle, marks_defaults=bool(self._app_name))
         encoder.history_version = loop.history_version
         encoder.substitute = substitute
         encoder.exact(value)

@@ -14,6 +14,7 @@ import trio
 
 from graft.errors import StorageError
 from graft.plan.actions import PythonAction
+from graft.plan.defaults import with_changed_fields
 from graft.plan.python_types import is_zoned
 from graft.plan.tags import has_tags, view
 from graft.plan.validators import is_validator
@@ -23,6 +24,7 @@ from graft.usercode.importer import import_module
 from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.classes import has_finder
+from graft.values.defaults import changed_fields
 from graft.values.encoding import JSON_SCALARS, Substitute
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
@@ -104,6 +106,8 @@ def _with_hints(
         others = list(dict.fromkeys(f"`{path}`" for path, _ in warnings if path and path != first))
         more = ", …" * (len(others) > MAX_PATHS)
         warn_once(attempt, f"{text} (likewise {', '.join(others[:MAX_PATHS])}{more})" if others else text)
+    if attempt.assignment.app is not None and is_validator(attempt.assignment.node.name):
+        return with_changed_fields(stored, changed_fields(value))
     return stored
 
 
@@ -153,7 +157,8 @@ def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
 
 
 def make_encoder(attempt: RunningAttempt, *, pickle: bool) -> Encoder:
-    return Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt))
+    is_app = attempt.assignment.app is not None
+    return Encoder(attempt.payloads, pickle=pickle, secrets=_secret_patterns(attempt), marks_defaults=is_app)
 
 
 def exact_value(value: Any, encoder: Callable[[], Encoder]) -> Any:

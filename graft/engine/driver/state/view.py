@@ -214,6 +214,10 @@ class StateView:
         app: App | None = self._record("meta", App(name=name).key())
         return app
 
+    def release(self, name: str) -> Release | None:
+        release: Release | None = self._record("meta", Release(name=name).key())
+        return release
+
     def releases(self) -> list[Release]:
         return [self._decoded("meta", data) for _, data in self.scan("meta", b"release:", b"release;")]
 
