@@ -132,7 +132,11 @@ WARNING_PREFIX: Final = "warning: "  # in the reason of a step that has succeede
 PARKED: Final = "parked"  # the label of a run that its code cannot continue; not a stored status
 GAVE_UP: Final = "gave up"  # prefix; the step is parked for an operator
 RELEASE_GAVE_UP: Final = f"{GAVE_UP} on this release: "  # followed by the cause; another release may continue the step
-NO_CLEANUP: Final = "the flow's own cleanup did not run, because its release could not continue it"  # suffix
+EXCEPTION_GAVE_UP: Final = f"{GAVE_UP} on an exception: "  # followed by its title; the flow has `on_error="park"`
+CLEANUP_SKIPPED: Final = "the flow's own cleanup did not run"  # in the reason of a function that was cancelled
+NO_CLEANUP: Final = f"{CLEANUP_SKIPPED}, because its release could not continue it"  # suffix
+NO_CLEANUP_WHILE_PARKED: Final = f"{CLEANUP_SKIPPED}, because it was parked"  # suffix, outside an app
+DISCARDED: Final = "discarded"  # the stored outcome of a message that was set aside, or that a user has rejected
 RESOLVED: Final = "resolved by a person"
 REOPENED: Final = "retried by a person"
 UPGRADED: Final = "the run was moved to another plan, by which it begins anew"

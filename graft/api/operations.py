@@ -80,12 +80,13 @@ class Approve:
 
 @frozen
 class Reject:
-    """A request to deny an approval. See `Client.reject`."""
+    """A request to deny an approval, or to reject the message that has parked a run. See `Client.reject`."""
 
     run_id: str
     path: str
     reason: str = ""
     id: str = ""
+    force: bool = False
 
 
 @frozen

@@ -11,7 +11,16 @@ from attrs import field, frozen
 
 from graft.plan import ErrorRecord, Plan
 from graft.plan.calls import contested_signal_warning
-from graft.statuses import AWAITING, FINAL, INTERRUPTED, NO_APP_WORKER, PARKED, UNPLACEABLE
+from graft.statuses import (
+    AWAITING,
+    CLEANUP_SKIPPED,
+    EXCEPTION_GAVE_UP,
+    FINAL,
+    INTERRUPTED,
+    NO_APP_WORKER,
+    PARKED,
+    UNPLACEABLE,
+)
 
 Idle = tuple[tuple[int, int], ...]
 """The (start, end) intervals during which a run was paused, interrupted or finished. An ongoing one ends with 0."""
@@ -25,7 +34,7 @@ END_CURSOR: Final = 1 << 62
 WIDE_MAP: Final = 100
 """The number of items above which brief views only count a map's successful items."""
 
-BLOCKING_KINDS: Final = ("doubt", "parked")
+BLOCKING_KINDS: Final = ("doubt", "parked", "exception")
 """The kinds of inbox items that are failures, and not part of the flow."""
 
 APP_KINDS: Final = ("no_worker", "unreplayable")
@@ -313,8 +322,28 @@ class RunView(RunSummary):
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The signal warning, if there is one, and the notices."""
-        return (self.signal_warning, *self.notices) if self.signal_warning else self.notices
+        """The warnings about signals and about cleanup that did not run, and the notices."""
+        return tuple(filter(None, (self.signal_warning, self.cleanup_warning, *self.notices)))
+
+    @property
+    def cleanup_warning(self) -> str:
+        """The warning that an async flow was stopped while it was parked, or ""."""
+        steps = list(self.steps)
+        # The list grows during the loop.
+        for step in steps:
+            if CLEANUP_SKIPPED in step.reason:
+                return (
+                    f"{CLEANUP_SKIPPED}, because it was parked: undos are not affected, but whatever its `except` "
+                    "and `finally` blocks would have done is left to you"
+                )
+            if step.status != "succeeded":
+                steps.extend(step.children)
+        return ""
+
+    @property
+    def is_parked_by_exception(self) -> bool:
+        """True if an exception has parked the run, because its flow has `on_error="park"`."""
+        return any(step.reason.startswith(EXCEPTION_GAVE_UP) for step in self.steps)
 
     @property
     def signal_warning(self) -> str:
@@ -397,6 +426,7 @@ class InboxItem:
             or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
             release. Both continue by themselves when a suitable worker connects.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
+            An `exception` has parked a flow with `on_error="park"`.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.
@@ -407,6 +437,7 @@ class InboxItem:
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
         has_conversation: For an approval, True if the flow that asks for it has run an agent.
         is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
+        message_path: For an `exception`, the step whose message `Client.reject` can reject, if there is one.
             A finished step that may have taken effect has the kind `possible_effect` if it is `once`, and
             `not_undone` if it has an undo.
     """
@@ -426,6 +457,7 @@ class InboxItem:
     parks_run: bool = False
     has_conversation: bool = False
     is_notice: bool = False
+    message_path: str = ""
 
 
 @frozen

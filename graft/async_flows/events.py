@@ -11,6 +11,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from graft.async_flows.exceptions import StepFailed, step_exception, with_origin
 from graft.async_flows.interaction import ReceivedRequest
 from graft.async_flows.peers.outcomes import build_exception, restore_result
@@ -186,6 +188,9 @@ class EventDecoder:
             subject = f"an invalid signal {call.spec.payload} (the result of {call.path})"
             self._loop.services.set_replaying(False)
             self._loop.services.warn(f"set aside {subject}: {problem[:MAX_PROBLEM]}")
+            encoded = msgspec.json.encode(problem.encode(errors="replace").decode())
+            redacted = msgspec.json.decode(self._loop.services.redact(encoded), type=str)
+            self._loop.outbox.set_aside(self._position, call.ordinal, redacted[:MAX_PROBLEM])
         return SetAside(signal.remaining_ms)
 
     def _record_conversion(self, call: AwaitedCall, value: Any) -> Any:

@@ -22,6 +22,7 @@ from graft.async_flows.current import running
 from graft.async_flows.events import EventDecoder
 from graft.async_flows.flow_run import FlowRun
 from graft.async_flows.guards import guarding
+from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import LoopTimer
 from graft.async_flows.replay.check import ReplayCheck
 from graft.async_flows.replay.divergence import Diverged
@@ -31,7 +32,8 @@ from graft.async_flows.specs import Closure
 from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.errors import GraftError
-from graft.plan.calls import Activation, JournalPage, PageEntry
+from graft.plan.calls import Activation, JournalPage, PageEntry, Parking
+from graft.statuses import BAD, NO_ANSWER
 from graft_dsl.python.steps import FlowFunction
 
 
@@ -59,6 +61,8 @@ class Execution:
 
         self.loop = StepLoop(self._seed, services, frozenset(flow.params), page)
         self._run = FlowRun(self.loop, flow.function)
+        if flow.error_policy.parks:
+            self.loop.parking = ParkingObserver(flow.error_policy.fail_on)
         self._events = EventDecoder(self.loop)
         self._check = ReplayCheck(self.loop, self._run, is_upgrade=page.is_upgrade)
 
@@ -174,9 +178,24 @@ class Execution:
         loop.services.set_replaying(not loop.is_live)
         loop.now = max(loop.now, (entry.number - loop.started_at) / 1000)
         loop.randomness.apply_salt(entry.salt)
+        if loop.parking is not None and entry.kind == "finish":
+            self._observe_finish(loop.parking, entry)
         self._context.run(wake)
         loop.accept_wakeups()
         self._context.run(self._run.run_until_idle)
+
+    def _observe_finish(self, observer: ParkingObserver, entry: PageEntry) -> None:
+        loop = self.loop
+        call = loop.calls.recorded.get(entry.ordinal)
+        if call is None or call.started.is_timeout:
+            return
+        if entry.status in BAD and not isinstance(call, LoopTimer) and call.spec.is_wait:
+            observer.note_refusal(loop.position)
+        elif (entry.request_id or entry.signal is not None) and not call.cancelled_at:
+            observer.note_message(call.ordinal, loop.position, loop.outbox.fields)
+        elif entry.reason != NO_ANSWER:
+            # The end of a cancelled call follows from its cancellation, as when a message wins a race.
+            observer.note_outcome(call.cancelled_at or call.started.cause, loop.position)
 
     def _decode(self, entry: PageEntry) -> Callable[[], None]:
         """Decode an event, and return the function that passes it to the flow."""
@@ -217,7 +236,17 @@ class Execution:
         # Only the warnings of the last activation appear in the run's summary, so this one is repeated.
         if failure := self._run.describe_failed_task():
             loop.services.warn(f"{failure}, and the flow has never awaited it")
-        return reports.finish(header, loop, self._run.ending())
+        ending = self._run.ending()
+        report = reports.finish(header, loop, ending)
+        return report._replace(parking=self._parking(ending.error)) if page.may_park else report
+
+    def _parking(self, error: BaseException | None) -> Parking | None:
+        """Return the request to park the run, unless the end of the function should end that too."""
+        loop = self.loop
+        if loop.parking is None or (error is not None and loop.parking.is_deliberate(error)):
+            return None
+        ended_at = self._run.ended_at or loop.position
+        return loop.parking.describe(error, ended_at, loop.seen, loop.outbox.fields, has_unwound=not loop.tasks)
 
     # Eviction
 

@@ -106,6 +106,8 @@ class Request(Generic[T]):
         if not loop.is_draining:
             data = encode_for_callers(loop, value, "the reply")
             loop.outbox.reply(loop.position, Reply(self._answer_id, status, msgspec.Raw(data)))
+            if loop.parking is not None:
+                loop.parking.note_reply(loop.position)
         self._is_answered = True
 
 

@@ -22,6 +22,7 @@ class _Reaction:
     published: dict[str, msgspec.Raw] = Factory(dict)
     replies: list[Reply] = Factory(list)
     reply_bytes: int = 0
+    set_aside: dict[int, str] = Factory(dict)
 
 
 class Sent(NamedTuple):
@@ -29,6 +30,7 @@ class Sent(NamedTuple):
 
     published: dict[str, msgspec.Raw]
     replies: tuple[Reply, ...]
+    set_aside: dict[int, str]
 
     def size(self) -> int:
         """Return the bytes that it adds to an activation."""
@@ -63,6 +65,15 @@ class Outbox:
         reaction.reply_bytes += size
         reaction.replies.append(reply)
 
+    def set_aside(self, position: int, ordinal: int, problem: str) -> None:
+        """Add the reason why the signal of a wait does not reach the flow."""
+        self._at(position).set_aside[ordinal] = problem
+
+    @property
+    def fields(self) -> dict[str, bytes]:
+        """The fields that this execution has published. Publishing more replaces the dict, so a caller may keep it."""
+        return self._fields
+
     def _at(self, position: int) -> _Reaction:
         return self._reactions.setdefault(position, _Reaction())
 
@@ -84,4 +95,6 @@ class Outbox:
         """Return what the flow has sent up to the position `limit`, and is not recorded yet."""
         reactions = [reaction for position, reaction in self._reactions.items() if position <= limit]
         published = {name: value for reaction in reactions for name, value in reaction.published.items()}
-        return Sent(published, tuple(reply for reaction in reactions for reply in reaction.replies))
+        replies = tuple(reply for reaction in reactions for reply in reaction.replies)
+        set_aside = {ordinal: problem for reaction in reactions for ordinal, problem in reaction.set_aside.items()}
+        return Sent(published, replies, set_aside)

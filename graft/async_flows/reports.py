@@ -21,7 +21,7 @@ from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop, digest_of
 from graft.async_flows.values.conversions import Conversions
 from graft.errors import GraftError
-from graft.plan.calls import MAX_BATCH, MAX_BATCH_BYTES, MAX_TEXT, Activation, NewCall
+from graft.plan.calls import MAX_BATCH, MAX_BATCH_BYTES, MAX_TEXT, Activation, NewCall, Parking
 
 
 class Report(NamedTuple):
@@ -31,6 +31,8 @@ class Report(NamedTuple):
     activation: Activation
     value: Any = None
     error: BaseException | None = None
+    # Set if a failure parks the run. After a success, it applies if the result cannot be stored.
+    parking: Parking | None = None
 
 
 def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conversions, limit: int) -> Report:
@@ -77,6 +79,7 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
         waits_at="; ".join(notes)[:MAX_TEXT],
         published=sent.published,
         replies=sent.replies,
+        set_aside=sent.set_aside,
         conversions=conversions.between(loop.seen, seen),
         patches=loop.patches.unrecorded(),
     )
@@ -98,7 +101,7 @@ def _describe(call: StepCall, services: Services) -> tuple[bytes, dict[str, Any]
 def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:
     """Report the end of the function, with the last fields that it has published and its last replies."""
     sent = loop.outbox.up_to(loop.outbox.limit(loop.position))
-    activation = replace(header, published=sent.published, replies=sent.replies)
+    activation = replace(header, published=sent.published, replies=sent.replies, set_aside=sent.set_aside)
     if ending.status == "failed":
         return Report("failed", replace(activation, failed_at=position_of(ending.error)), error=ending.error)
     if ending.status == "restarted":

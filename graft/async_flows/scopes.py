@@ -294,6 +294,8 @@ class Nursery:
             cancelled = error
         elif error is not None:
             self._errors.append(error)
+            if loop.parking is not None:
+                loop.parking.note_exception(error, loop.position)
         if error is not None:
             self.cancel_scope.cancel()
         while self._children:

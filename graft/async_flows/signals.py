@@ -3,6 +3,7 @@
 The sender is refused if a wait is open and the plan's type shows the mismatch. But a signal may be buffered before the
 flow has named a type, and only the flow's process can run a validator. The engine delivers such a signal like any
 other. The wait then logs it, and continues as a new step with the rest of its timeout, so the flow never sees it.
+The activation reports the reason, which the engine stores for the sender and for views of the step.
 
 In a history of version 0, the mismatch is raised in the flow instead.
 """

@@ -10,7 +10,7 @@ import asyncio
 import math
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
@@ -25,6 +25,7 @@ from graft.async_flows.exceptions import FlowError
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import FlowLoop, Task
 from graft.async_flows.outbox import Outbox
+from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep, StepCall
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.call_table import CallTable
@@ -131,6 +132,9 @@ class StepLoop(FlowLoop):
         # Called whenever a step is awaited, even if it never starts. Only a simulation sets it.
         self.on_await: Callable[[StepCall | Sleep], None] | None = None
 
+        # Set if the flow has `on_error="park"`.
+        self.parking: ParkingObserver | None = None
+
         self._nursery_numbers = count(1)
 
         # The timers that were set since the loop was last idle. Most are cancelled before that, and are never calls.
@@ -153,6 +157,7 @@ class StepLoop(FlowLoop):
         """Break the reference cycles, which would wait for one of the rare full collections."""
         self.is_draining = True
         self.fatal_error = None
+        self.parking = None
         del self.services
         self.calls.clear()
         self.received.clear()
@@ -175,6 +180,18 @@ class StepLoop(FlowLoop):
         # Only a failed callback has a handle. The other reports come from the garbage collector, at any time.
         if "handle" in context and not self.is_draining:
             self.fail(context["exception"])
+
+    def start_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> Task:
+        self._note_exception(sys.exception())
+        return super().start_task(coroutine, **options)
+
+    def task_finished(self, task: Task) -> None:
+        self._note_exception(task.failure)
+        super().task_finished(task)
+
+    def _note_exception(self, error: BaseException | None) -> None:
+        if self.parking is not None:
+            self.parking.note_exception(error, self.position)
 
     def coroutine_dropped(self, name: str, line: str) -> None:
         # After an error or a cancellation, only a coroutine that is dropped where it was created is surely a mistake.
@@ -211,6 +228,7 @@ class StepLoop(FlowLoop):
         """Add a call of `task` to those that the next activation reports (`graft.async_flows.reports.suspend`)."""
         if self.is_draining:
             return
+        self._note_exception(sys.exception())
         self.call_count += 1
         if self.call_count > MAX_CALLS:
             self.refuse(f"the flow has made more than {MAX_CALLS:,} calls", "call `graft.restart()` now and then")
@@ -257,6 +275,7 @@ class StepLoop(FlowLoop):
     def cancel_call(self, call: StepCall | Sleep) -> None:
         """Ask the engine to stop a step. Its branch stays blocked until `finish_call`."""
         if not call.cancelled_at:
+            self._note_exception(sys.exception())
             self.cancelled_at = self.position
             self.calls.cancel(call, self.position)
 
@@ -276,6 +295,7 @@ class StepLoop(FlowLoop):
 
     def timer_added(self, handle: asyncio.TimerHandle, callback: Callable[..., object]) -> None:
         task = self.current_task()
+        self._note_exception(sys.exception())
         is_sleep = interpreter.is_sleep_callback(callback)
         timer = LoopTimer(line=self.user_line(), handle=handle, task=task, is_sleep=is_sleep)
         is_foreign_timeout = not (is_sleep or isinstance(callback, ScopeDeadline))
@@ -305,6 +325,7 @@ class StepLoop(FlowLoop):
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         timer = self._timers.pop(id(handle), None)
         if timer is not None:
+            self._note_exception(sys.exception())
             self.calls.cancel(timer, self.position)
 
     def fire_timer(self, timer: LoopTimer) -> None:

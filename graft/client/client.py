@@ -786,9 +786,16 @@ class Client:
         """
         await self.submit(operations.Approve(run_id, path, data, reason, id))
 
-    async def reject(self, run_id: str, path: str, reason: str = "", id: str = "") -> None:
-        """Reject an approval, so that its step fails. Otherwise like `approve`."""
-        await self.submit(operations.Reject(run_id, path, reason, id))
+    async def reject(self, run_id: str, path: str, reason: str = "", id: str = "", *, force: bool = False) -> None:
+        """Reject an approval, so that its step fails. Otherwise like `approve`.
+
+        If `path` is the `InboxItem.message_path` of a parked run, reject that message. Its sender gets an error, and
+        the run continues with the state from before it.
+
+        Args:
+            force: Reject the message although steps have run since. Their effects remain.
+        """
+        await self.submit(operations.Reject(run_id, path, reason, id, force))
 
     async def signal(self, run_id: str, name: str | UUID, data: Any = None, id: str = "") -> None:
         """Send a signal to the first step that waits for it, now or later.

@@ -49,7 +49,6 @@ from graft.engine.records import (
     PARAMS,
     RAISED,
     STATE_TOPIC,
-    BufferedAnswer,
     History,
     Receipt,
     Run,
@@ -61,6 +60,7 @@ from graft.engine.records import (
 from graft.engine.scheduler import pools, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
+from graft.plan import ErrorRecord
 from graft.plan.actions import PeerAction, WaitAction
 from graft.plan.apps import REPLAY
 from graft.plan.calls import EVENTS, HISTORY_VERSION, Activation, Call, NewCall, decode_activation, is_irrevocable
@@ -69,9 +69,11 @@ from graft.statuses import (
     CANCELLED_BY_FLOW,
     DEADLINE,
     EARLIER_GENERATION,
+    EXCEPTION_GAVE_UP,
     FINAL,
     GAVE_UP,
     NO_CLEANUP,
+    NO_CLEANUP_WHILE_PARKED,
     RESTARTED,
     SLEEPING,
     SUSPENDED,
@@ -83,6 +85,10 @@ RENAMED_REPEAT_RULES: Final = 11
 
 MAX_REASON: Final = 200
 """The most characters in the reason of a function's step."""
+PARKING_RULES: Final = 11
+"""The rules from which an exception can park a run, and a parked function records that its cleanup was skipped."""
+SET_ASIDE_RULES: Final = 11
+"""The rules from which the signals that a function sets aside are recorded as discarded."""
 
 
 def history_of(scope: Scope) -> History:
@@ -175,6 +181,16 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         steps.enqueue(s, step)
         return
 
+    if activation.parking is not None and may_park(scope, s.meta.rules) and command.error is not None:
+        _park_on_exception(s, scope, step, command.error, activation)
+        return
+    if scope.parking is not None:
+        # Other code has continued the journal without a rewind.
+        _set_history(s, scope, history_of(scope)._replace(failed_at=0))
+        scope.parking = None
+
+    if activation.set_aside and s.meta.rules >= SET_ASIDE_RULES:
+        _record_set_aside(s, scope, activation)
     _record_interaction(s, s.run_of(scope), activation)
     if command.status == SUSPENDED:
         _suspend(s, scope, step, activation)
@@ -182,6 +198,30 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
         _record_return(s, scope, step, command, activation)
     else:
         _record_exception(s, scope, step, command, activation)
+
+
+def may_park(scope: Scope, rules: int) -> bool:
+    """Return whether an exception can park a flow. That of a sub-flow goes to its caller."""
+    return rules >= PARKING_RULES and scope.parent_scope == NONE and scope.status == "running"
+
+
+def _park_on_exception(s: State, scope: Scope, step: Step, error: ErrorRecord, activation: Activation) -> None:
+    """Park a function instead of failing it. `graft.engine.operations.parking` continues it."""
+    _set_history(s, scope, history_of(scope)._replace(failed_at=activation.failed_at, seed=activation.seed))
+    scope.parking = activation.parking
+    if step.release:
+        # The current release may have the fix already.
+        s.agenda.append((steps.REFUSED, (step, error)))
+        return
+    step.error = error
+    step.is_resumed = False
+    steps.park(s, step, f"{EXCEPTION_GAVE_UP}{error.title}"[:MAX_REASON])
+
+
+def _record_set_aside(s: State, scope: Scope, activation: Activation) -> None:
+    for receipt in history_of(scope).receipts:
+        if (problem := activation.set_aside.get(receipt.ordinal)) is not None:
+            interaction.discard_message(s, s.run_of(scope), receipt.number, receipt.to, f"invalid data: {problem}")
 
 
 def _record_interaction(s: State, run: Run, activation: Activation) -> None:
@@ -227,7 +267,7 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
     if step.release and scope.status != "running" and s.scopes[scope.run, 0].outcome == "cancelled":
         _cancel_without_cleanup(s, scope, step)
         return
-    if scope.status != "running" or not s.journal_of(scope).calls:
+    if scope.status != "running" or not (s.journal_of(scope).calls or scope.parking):
         reason = f"{error.type}: {error.title}"
         steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)
         return
@@ -238,8 +278,9 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
 
 
 def _cancel_without_cleanup(s: State, scope: Scope, function: Step) -> None:
-    """Finish the function of a cancelled scope, which its release cannot resume to handle the cancellation."""
-    steps.finish(s, function, "cancelled", f"{scope.reason}; {NO_CLEANUP}")
+    """Finish the function of a cancelled scope, which its code cannot resume to handle the cancellation."""
+    note = NO_CLEANUP if function.release else NO_CLEANUP_WHILE_PARKED
+    steps.finish(s, function, "cancelled", f"{scope.reason}; {note}")
 
 
 def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None:
@@ -258,7 +299,7 @@ def _suspend(s: State, scope: Scope, step: Step, activation: Activation) -> None
     _cancel_calls(s, scope, activation.cancels)
     removed: _RemovedCalls = {}
     if history_of(scope).has_removed:
-        removed = _removed_calls(journal)
+        removed = _removed_calls(scope, journal)
     for new in activation.calls:
         _start_call(s, scope, new, removed)
 
@@ -326,6 +367,9 @@ def replay(s: State, scope: Scope) -> None:
     function = function_of(s, scope)
     if function is not None and s.is_parked(function):
         steps.renew(s, function, s.run_of(scope).reason)
+    if scope.parking is not None:
+        # The engine passes it to `graft.engine.operations.parking.continue_with_new_code`.
+        s.repaired_scopes.append(scope)
     wake(s, scope)
 
 
@@ -335,10 +379,16 @@ _RemovedCalls = dict[str, list[int]]
 """The ordinals of the calls that a retry has removed, in ascending order, by the name of their node."""
 
 
-def _removed_calls(journal: Journal) -> _RemovedCalls:
+def repeatable_calls(scope: Scope, journal: Journal) -> list[int]:
+    """Return the ordinals of the removed calls whose place a new call may take."""
+    abandoned = set(scope.abandoned)
+    return [ordinal for ordinal in journal.removed() if ordinal not in abandoned]
+
+
+def _removed_calls(scope: Scope, journal: Journal) -> _RemovedCalls:
     """Return the removed calls that the function has not made again."""
     removed: _RemovedCalls = {}
-    for ordinal in journal.removed():
+    for ordinal in repeatable_calls(scope, journal):
         name = journal.calls[ordinal].call.name
         removed.setdefault(name, []).append(ordinal)
     return removed
@@ -439,7 +489,7 @@ def _start_step(s: State, scope: Scope, step: Step, superseded: Iterable[int]) -
         s.move(step, "join")
         s.move(step, "doubt", EARLIER_GENERATION)
         s.call_hook("waiting", s.run_of(step), step)
-    elif _signal_of(s, step):
+    elif signal_of(s, step):
         # A wait for a signal needs no decision, so all the waits of an activation start together. The agenda passes
         # it to `answers.start_wait`.
         s.move(step, "join")
@@ -486,7 +536,12 @@ def _is_too_late(s: State, step: Step) -> bool:
     return node.timeout_ms == 0 or node.total_timeout_ms == 0
 
 
-def _signal_of(s: State, step: Step) -> str:
+def receipt_of(s: State, wait: Step, position: int) -> Receipt:
+    """Return the receipt for the signal that has ended a wait at a position."""
+    return Receipt(position, wait.ordinal, signal_of(s, wait), wait.answer, wait.out, wait.reason)
+
+
+def signal_of(s: State, step: Step) -> str:
     """Return the name of the signal that a step waits for, or an empty string."""
     action = s.node_of(step).action
     if isinstance(action, WaitAction):
@@ -539,7 +594,7 @@ def _cancel_calls(s: State, scope: Scope, cancels: Iterable[tuple[int, int]]) ->
         remaining = tuple(receipt for receipt in receipts if receipt not in returned)
         _set_history(s, scope, history_of(scope)._replace(receipts=remaining))
         returned.sort()
-        signals = [BufferedAnswer(receipt.to, receipt.number, receipt.digest, receipt.why) for receipt in returned]
+        signals = [receipt.answer for receipt in returned]
         answers.put_back(s, s.run_of(scope), signals)
 
 
@@ -559,7 +614,7 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
     """
     function = function_of(s, scope)
     journal = s.journal_of(scope)
-    signal = _signal_of(s, step)
+    signal = signal_of(s, step)
     if signal:
         # Another flow may be next in line for this signal.
         answers.offer_soon(s, s.run_of(scope))
@@ -570,9 +625,10 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
         return
 
     if step.answer and signal:
-        salt = key_choice.salt_of(s.run_of(scope))
+        # The random numbers of a rejected message may have become ids, so the next one must not draw them again.
+        salt = key_choice.salt_of(s.run_of(scope)) ^ len(scope.abandoned)
         append(s, scope, Entry("finish", step.ordinal, s.meta.clock, salt))
-        receipt = Receipt(journal.events, step.ordinal, signal, step.answer, step.out, step.reason)
+        receipt = receipt_of(s, step, journal.events)
         history = history_of(scope)
         _set_history(s, scope, history._replace(receipts=(*history.receipts, receipt)))
     else:
@@ -586,14 +642,19 @@ def call_finished(s: State, scope: Scope, step: Step) -> None:
 
 def request_stop(s: State, scope: Scope) -> bool:
     """Ask the function of a cancelled scope to clean up. Return False if there is no need, or it cannot."""
+    parking = scope.parking
+    scope.parking = None
     function = function_of(s, scope)
     if function is None or function.status in FINAL:
+        return False
+    if parking is not None and parking.has_unwound:
+        # The exception has run its cleanup.
         return False
     if not history_of(scope).seen:
         # No activation has been recorded, so there is nothing to clean up.
         return False
     if s.is_parked(function):
-        if function.release:
+        if function.release or s.meta.rules >= PARKING_RULES:
             _cancel_without_cleanup(s, scope, function)
         return False
     append(s, scope, Entry("stop", 0, s.meta.clock))
@@ -631,6 +692,7 @@ def restart(s: State, scope: Scope) -> None:
     scope.outcome = ""
     scope.remaining = 1
     scope.open = 1
+    scope.abandoned = ()
 
     history = old._replace(
         first=old.end,

@@ -724,6 +724,17 @@ class ClaimAttempt(Command):
     attempt: AttemptId
 
 
+class RejectMessage(Command):
+    """Continue a run without the message that parked it, which the wait `ordinal` of its flow has received."""
+
+    tag = 112
+    since_version = 14
+    run: int
+    ordinal: int
+    generation: int
+    note: str = ""  # user and note
+
+
 class MoveRun(Command):
     """Move an app's unfinished run to the current release. For `generation`, see `CancelRun`."""
 

@@ -67,6 +67,7 @@ from graft.engine.commands import (
     RegisterMember,
     RegisterPlan,
     RegisterRelease,
+    RejectMessage,
     ReleaseClaims,
     RemoveDeployment,
     RemoveRuns,
@@ -103,6 +104,7 @@ from graft.engine.operations import (
     expiry,
     interaction,
     key_choice,
+    parking,
     pause,
     pause_start,
     peers,
@@ -183,11 +185,14 @@ class Engine:
         s.edit(s.meta)
         try:
             rejection = section()
-            scopes.run_agenda(s)
-            dispatch.dispatch(s)
-            while s.agenda:
+            while True:
                 scopes.run_agenda(s)
+                if s.repaired_scopes:
+                    parking.continue_with_new_code(s)
+                    continue
                 dispatch.dispatch(s)
+                if not (s.agenda or s.repaired_scopes):
+                    break
         except (MemoryError, RecursionError):
             raise
         except Exception as error:
@@ -392,6 +397,8 @@ class Engine:
             rejection: str | None = OTHER_GENERATION
         elif run is not None and run.status in FINAL and self._is_full():
             rejection = TOO_MANY_RUNS
+        elif (scope := parking.parked_scope(s, command.run)) is not None:
+            rejection = parking.retry(s, scope, command)
         else:
             rejection = reopen.retry(s, command)
         if rejection is None and run is not None:
@@ -785,6 +792,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     ClaimAttempt: _claim,
     ConfirmEnded: _confirm_ended,
     MoveRun: _on_state(releases.move_on_request),
+    RejectMessage: _on_state(parking.reject_message),
     SetSchedules: _single_section(Engine._set_schedules),
     RemoveSchedules: _on_state(schedules.remove),
     PauseSchedule: _on_state(schedules.pause),

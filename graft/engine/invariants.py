@@ -404,6 +404,7 @@ def journals_match_histories(s: State) -> None:
             journal = s.journal_of(scope)
             assert (len(journal.entries), journal.end) == (history.length, history.end), f"the journal of {scope}"
             is_suspended = any(step.is_suspended for step in s.live_children(scope))
+            assert scope.parking is None or (scope.status == "running" and not is_suspended), f"{scope} is not parked"
             assert not is_suspended or history.seen == journal.events, f"the function of {scope} has missed an event"
             if scope.status == "running":
                 _check_kept_calls(s, scope)
@@ -464,6 +465,8 @@ def app_runs_follow_their_releases(s: State) -> None:
         if releases.awaits_release(s, step) and (own := release_of(run.name, run.base)) is not None:
             for release in s.releases_of(own.app):
                 is_untried = release.has_workers and release.release != own.release and release.offered > run.moved
+                if s.scopes[run.no, 0].parking is not None:
+                    is_untried = is_untried and release.release == s.apps[own.app].current
                 assert not is_untried, f"{step} is parked, and has not been tried on {release}"
 
 

@@ -38,6 +38,7 @@ from graft.engine.records import anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, triggers
 from graft.engine.state import State
 from graft.engine.steps import DOUBT_RULES
+from graft.plan.calls import decode_activation
 from graft.statuses import FINAL
 
 
@@ -53,6 +54,14 @@ class Want(msgspec.Struct, frozen=True):
     key: Any
 
 
+def _parks_run(command: AttemptSettled) -> bool:
+    """Return whether an outcome, or the one that it predicts, is an exception that parks its run."""
+    outcome = command.prediction or command
+    if outcome.status != "failed" or outcome.adds is None:
+        return False
+    return decode_activation(outcome.adds).parking is not None
+
+
 def required_loads(s: State, command: Command) -> list[Want]:
     """Return the loads for `command`, in order. They depend on what is in memory, so they are not declared on it."""
     loads: list[Want] = []
@@ -60,6 +69,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
         scope = s.scopes.get((command.run, command.scope))
         if scope is not None and scope.history is not None and scope.history.swept < scope.history.first:
             return [Want("run", command.run)]
+    if isinstance(command, AttemptSettled) and command.run in s.runs and _parks_run(command):
+        return [Want("run", command.run)]
     is_uncached_outcome = isinstance(command, AttemptSettled) and not command.cache_key
     if is_uncached_outcome or isinstance(command, (Decided, SucceedAttempts)):
         return loads  # the common case

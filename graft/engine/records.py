@@ -23,6 +23,7 @@ from msgspec.structs import astuple
 from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.plan.apps import APP_SLOT, VACANCY_MS
+from graft.plan.calls import Parking
 from graft.statuses import ANSWERS, AWAITING, DEADLINE
 
 VERSION: Final = 1  # of the encoding
@@ -385,6 +386,11 @@ class Receipt(NamedTuple):
     digest: int
     why: str
 
+    @property
+    def answer(self) -> BufferedAnswer:
+        """The signal as it was in the buffer."""
+        return BufferedAnswer(self.to, self.number, self.digest, self.why)
+
 
 class History(NamedTuple):
     """The progress of an async flow (`graft.engine.calls`).
@@ -472,6 +478,8 @@ class Scope(Record):
     added_keys: bytes = b""  # digests of the idempotency keys of the nodes added within it; see `additions.claim_keys`
     history: History | None = None  # set if it runs an async flow
     template: int = 0  # if a call opened it: the digest of the template that defines `block`, as its own `source`
+    parking: Parking | None = None  # set from when an exception parks its flow until that continues or ends
+    abandoned: tuple[int, ...] = ()  # the calls of this history's rejected messages (`graft.engine.operations.parking`)
 
     def is_call(self, ordinal: int) -> bool:
         """Return whether an ordinal is that of a step that the scope's async flow has called."""
@@ -1109,7 +1117,7 @@ def fields_decoder(cls: Any) -> Callable[[list[Any]], list[Any]]:
     count = len(names)
     converters = [
         (names.index(name), convert)
-        for name, annotation in get_annotations(cls).items()
+        for name, annotation in get_annotations(cls, eval_str=True).items()
         if name in names and (convert := _converter(annotation))
     ]
 

@@ -208,6 +208,7 @@ class State:
         self.index = 0
         self.agenda: deque[tuple[str, Any]] = deque()
         self.effects: list[Effect] = []
+        self.repaired_scopes: list[Scope] = []  # those with a `parking` to which this section has given other code
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
         self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`Peer.is_owned`)
         self.superseded_runs: list[tuple[Run, str]] = []  # those to cancel for a call that needs their key, and why
@@ -592,6 +593,7 @@ class State:
         self._latest.clear()
         self._ids_before.clear()
         self.effects = []
+        self.repaired_scopes.clear()
         self.event_time = None
         self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls), len(self.superseded_runs)
 

@@ -83,8 +83,14 @@ def _stored_hash(s: State) -> bytes:
 # Eviction
 
 
+def _may_be_rewound(s: State, run: int) -> bool:
+    """Return whether an exception has parked a run, so that any command may need its finished steps."""
+    root = s.scopes.get((run, 0))
+    return root is not None and root.parking is not None
+
+
 def _evict_step(s: State, step: Step) -> None:
-    if step.status in FINAL and not step.earlier:
+    if step.status in FINAL and not step.earlier and not _may_be_rewound(s, step.run):
         scope = s.scopes.get((step.run, step.scope))
         if scope is None or (_all_edges_resolved(s, scope, step) and not s.may_be_undone(scope, step)):
             s.unindex(step)
@@ -106,6 +112,8 @@ def _all_edges_resolved(s: State, scope: Scope, step: Step) -> bool:
 def _evict_scope(s: State, scope: Scope) -> None:
     """Evict a finished scope, and any steps that were retained for lookups within it."""
     if scope.status != "ended" or scope.no == 0 or scope.retained_bound or s.may_be_undone(scope):
+        return
+    if _may_be_rewound(s, scope.run):
         return
     if scope.node == NONE and scope.run in s.runs:
         graph = s.graph_of(scope)

@@ -23,7 +23,7 @@ from graft.engine.commands import RULES
 from graft.engine.retries import INTERRUPTED, may_have_happened, may_park, may_retry
 from graft.plan import ErrorRecord
 from graft.plan.apps import REPLAY
-from graft.plan.calls import is_function
+from graft.plan.calls import decode_activation, is_function
 from graft.statuses import LOST_MEMBER
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
@@ -126,6 +126,8 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
     level = logging.ERROR
     if error.type == REPLAY:
         message = "Run %(run_id)s is parked, because release %(release)s cannot continue %(step)s: %(title)s"
+    elif is_function(node) and outcome.adds is not None and decode_activation(outcome.adds).parking is not None:
+        message = "Run %(run_id)s is parked by an exception: %(title)s"
     elif is_function(node):
         message = "A flow failed in run %(run_id)s: %(title)s"
     elif may_have_effect:

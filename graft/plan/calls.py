@@ -206,6 +206,15 @@ def sending_command(run_id: str, signal: str, flags: str = "", *, needs_payload:
     return f"graft signal {run_id} {signal}{payload}{flags}"
 
 
+def parked_by_exception_hint(run_id: str, *, is_app: bool) -> str:
+    """Return the ways to continue a run that an exception has parked."""
+    fix = "ship a release" if is_app else f"use `graft upgrade {run_id} --to FLOW`"
+    return (
+        f"its state and its messages are kept; use `graft retry {run_id}` once the cause is gone, or fix the code and "
+        f"{fix}"
+    )
+
+
 def choose_keys_hint(run_id: str) -> str:
     """Return the advice for a run that has paused after a restore, before acting on a message."""
     return (
@@ -298,6 +307,21 @@ class Patch(msgspec.Struct, frozen=True, array_like=True):
     position: Number
 
 
+class Parking(msgspec.Struct, frozen=True, array_like=True):
+    """The request of a function that has raised an exception to park its run (`graft.engine.operations.parking`)."""
+
+    # The position at which the exception began to unwind the function.
+    position: Number
+    # True if the event at that position is the failure of a call, which has to run again. Any other event stands.
+    reruns_call: bool = False
+    # True if the function's `finally` blocks have run. Some mistakes, such as a deadlock, end it without that.
+    has_unwound: bool = True
+    # The ordinal of the wait whose message has led to the exception, if that message can be rejected, or else 0.
+    message: Number = 0
+    # The fields that were published since that message, each with its earlier JSON if this history has any.
+    restored_fields: tuple[tuple[str, bytes | None], ...] = ()
+
+
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     """The result of an activation. It travels as JSON, in the `adds` of the outcome and then of `AttemptSettled`.
 
@@ -338,6 +362,10 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True):
     patches: tuple[Patch, ...] = ()
     # Only in a trial: the names for which `graft.patched` has answered False, so that the run needs their old branch.
     unpatched: tuple[Text, ...] = ()
+    # Set if the function's failure parks the run. Nothing else of the activation is recorded then.
+    parking: Parking | None = None
+    # Why signals were set aside, by the ordinal of the wait that has received each (`graft.async_flows.signals`).
+    set_aside: dict[Number, str] = {}
 
 
 class ReceivedSignal(msgspec.Struct, frozen=True, array_like=True):
@@ -453,6 +481,8 @@ class JournalPage(msgspec.Struct):
     prediction: int = 0
     # The latest prediction that has come true.
     confirmed: int = 0
+    # True if an exception can park the flow: it is the run's own, is not being cancelled, and the cluster supports it.
+    may_park: bool = False
 
 
 encode_activation: Final = msgspec.json.Encoder().encode

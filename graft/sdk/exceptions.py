@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.errors import GraftError
 from graft.import_aliases import keep_released_names
-from graft.statuses import NO_CLEANUP
+from graft.statuses import CLEANUP_SKIPPED
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem, RunView
@@ -85,7 +85,7 @@ def run_failure(
     message = f"run {run_id} {status.replace('_', ' ')}: " + ("\n".join(lines) or reason)
     hint = f"`graft.get_run({run_id!r}, flow).retry()` reruns the steps that did not succeed"
     if skipped_cleanup:
-        message += f"; {NO_CLEANUP}"
+        message += f"; {CLEANUP_SKIPPED}, because it was parked"
         hint = "undos are not affected, but whatever its `except` and `finally` blocks would have done is left to you"
     message = "\n".join((message, *notices[:MAX_LISTED]))
     cls = RunCancelled if status == "cancelled" else RunFailed
@@ -97,10 +97,7 @@ def run_failure(
 
 def failure_of(run: RunView) -> RunFailed:
     """Return `run_failure` for the view of a run, without a cause."""
-    from graft.api.json_records import walk_steps
-
-    is_cancelled = run.status == "cancelled"
-    skipped_cleanup = is_cancelled and any(step.reason.endswith(NO_CLEANUP) for step in walk_steps(run.steps))
+    skipped_cleanup = run.status == "cancelled" and bool(run.cleanup_warning)
     return run_failure(
         run.run_id, run.name, run.status, run.reason, run.error, skipped_cleanup=skipped_cleanup, notices=run.notices
     )

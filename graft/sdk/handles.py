@@ -142,9 +142,9 @@ class AsyncRun(Generic[R]):
         data, path = to_json(data, "`data`"), await self._approval(step)
         await self._answer(operations.Approve(self.id, path, data, reason, secrets.token_hex(8)))
 
-    async def reject(self, step: str | None = None, *, reason: str = "") -> None:
-        """Reject an approval. See `Run.reject`."""
-        await self._answer(operations.Reject(self.id, await self._approval(step), reason, secrets.token_hex(8)))
+    async def reject(self, step: str | None = None, *, reason: str = "", force: bool = False) -> None:
+        """Reject an approval, or the message that has parked the run. See `Run.reject`."""
+        await self._answer(operations.Reject(self.id, await self._approval(step), reason, secrets.token_hex(8), force))
 
     async def _answer(self, answer: operations.Approve | operations.Reject) -> None:
         with suppress(UnknownRun):  # the steps of an async flow exist only once it has reached them
@@ -332,9 +332,9 @@ class Run(Generic[R]):
         """
         complete(self._run.approve(step, data, reason=reason))
 
-    def reject(self, step: str | None = None, *, reason: str = "") -> None:
-        """Reject an approval, so that its step fails. Otherwise like `approve`."""
-        complete(self._run.reject(step, reason=reason))
+    def reject(self, step: str | None = None, *, reason: str = "", force: bool = False) -> None:
+        """Reject an approval, so that its step fails, or the message that has parked the run. See `Client.reject`."""
+        complete(self._run.reject(step, reason=reason, force=force))
 
     def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""

@@ -239,10 +239,13 @@ class Session:
         if not self._location.is_remote:
             self._runs[run_id] = False
 
-    async def _resume(self, run_id: str) -> None:
-        if await resume_interrupted(self._service, run_id):
-            self._track(run_id)
-            self._resumed.add(run_id)
+    async def _resume(self, run_id: str) -> bool:
+        """Resume a run if it is interrupted, and return whether it was."""
+        if not await resume_interrupted(self._service, run_id):
+            return False
+        self._track(run_id)
+        self._resumed.add(run_id)
+        return True
 
     async def ping(self, reply: Reply) -> None:
         """Return once the location has a service, which this process provides if no other does."""
@@ -531,7 +534,9 @@ class Session:
                 view = await self._service.get(operation.run_id, brief=True)
                 operation = evolve(operation, path=_find_approval(view, operation.path))
         await self._service.submit(operation)
-        await self._resume(operation.run_id)
+        if await self._resume(operation.run_id) and isinstance(operation, Signal):
+            # Only now can the flow validate the signal. A repeat delivers nothing, and reports the outcome.
+            await self._service.submit(operation)
 
     async def state(self, reply: Reply, run_id: str, after: int | None, seconds: float | None) -> PublishedView:
         if after is None:

@@ -369,8 +369,8 @@ class LocalService(StateReader):
                 await runs.resolve(run_id, path, answer, result, reason, by=user)
             case operations.Approve(run_id, path, data, reason, id):
                 await runs.approve(run_id, path, data, reason, id, by=user, roles=roles)
-            case operations.Reject(run_id, path, reason, id):
-                await runs.reject(run_id, path, reason, id, by=user, roles=roles)
+            case operations.Reject(run_id, path, reason, id, force):
+                await runs.reject(run_id, path, reason, id, force=force, by=user, roles=roles)
             case operations.Signal(run_id, name, data, id):
                 await runs.signal(run_id, name, data, id, by=user)
             case operations.Request(run_id, name, data, id):

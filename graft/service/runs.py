@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from graft.api.bundles import MIN_CLUSTER_VERSION as BUNDLES_SINCE
 from graft.api.bundles import bundle_base
 from graft.api.deployments import DeploymentView, WorkerView
+from graft.api.interaction import REACTION_SECONDS
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
@@ -28,6 +29,7 @@ from graft.engine.commands import (
     ForgetResults,
     MoveRun,
     PauseRun,
+    RejectMessage,
     ResolveStep,
     RetryRun,
     UnpauseRun,
@@ -37,10 +39,12 @@ from graft.engine.driver.environment import Capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_payload, request_id, signal_name
 from graft.engine.driver.state.cached_results import DELETE_BATCH_SIZE, results_of
+from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.effects import Happened
 from graft.engine.failover import CHOSEN, NO_CHOICE
 from graft.engine.operations.answers import CLOSED, TOO_LATE, TOO_MANY, waiting_step
+from graft.engine.operations.interaction import request_number
 from graft.engine.records import NONE, Run, Step
 from graft.engine.registries import aliases
 from graft.engine.registries.triggers import pinned_runs
@@ -62,6 +66,7 @@ from graft.service.maintenance.blob_claims import enable_namespaces
 from graft.service.maintenance.quotas import Quotas
 from graft.service.maintenance.retention import removal_batches, removal_command
 from graft.service.outcomes import OutcomeReader
+from graft.service.parked_runs import check_message_rejection, check_parked_retry, has_received_message
 from graft.service.plan_registry import PlanRegistry
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.history import RunReader
@@ -91,6 +96,7 @@ if TYPE_CHECKING:
     from graft.service.triggers.webhooks import Delivery
 
 POLL_SECONDS: Final = 0.25  # how often `wait` checks whether the run needs user input
+VALIDATION_POLL_SECONDS: Final = 0.005  # how often the sender of a signal checks whether the flow has validated it
 BURST_EVENTS: Final = 1000  # events per read that count as a burst
 BURST_DELAY_FACTOR: Final = 5
 SAFE_REUSE_SINCE: Final = 11  # the cluster version whose rules drop stale answers and never undo reused results
@@ -354,6 +360,7 @@ class Runs(RunReader):
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
         if not force:
             self._check_cleanup(run, path)
+            check_parked_retry(host.engine.state, self._paths, run, key)
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
         command = RetryRun(run.no, key[1], key[2], run.generation, description, **host.stamp())
         if run.status in FINAL:
@@ -512,19 +519,55 @@ class Runs(RunReader):
         reason: str = "",
         id: str = "",
         *,
+        force: bool = False,
         by: str = "",
         roles: frozenset[str] | None = None,
     ) -> None:
-        """Reject an approval, so that its step fails with the error type `rejected`."""
+        """Reject an approval, so that its step fails with the error type `rejected`, or a message that parks a run."""
         run = self._run(run_id)
+        key = self._paths.find(run.no, path)
+        if key is not None and has_received_message(self._values, key):
+            check_move_approvals(self._host, run, by, roles)
+            await self._reject_message(run, key, f"rejected {format_attribution(by, reason)}", force=force)
+            return
         if has_answer(self._view, run, id):
             return
         answer = self._answers.rejection(run, path, by, roles)
         await self._answer(run, answer, id, f"rejected {format_attribution(by, reason)}")
 
+    async def _reject_message(self, run: Run, key: tuple[int, int, int], description: str, *, force: bool) -> None:
+        host = self._host
+        _, scope, ordinal = key
+
+        def is_rejected() -> bool:
+            return ordinal in self._values.scope(run.no, scope).abandoned
+
+        if not is_rejected():
+            check_message_rejection(host.engine.state, self._paths, run, key, force=force)
+            command = RejectMessage(run.no, ordinal, run.generation, description, **host.stamp())
+            self._raise_if_rejected((await host.submitter.request(command)).refused, run, is_rejected())
+
     async def signal(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
-        """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect."""
-        await self._send(self._run(run_id), name, data, id, by, is_request=False)
+        """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect.
+
+        Raises UsageError if the signal has the wrong type, or has been discarded.
+        """
+        run = self._run(run_id)
+        id = id or secrets.token_hex(8)
+        if not has_answer(self._view, run, id):
+            await self._send(run, name, data, id, by, is_request=False)
+        await self._check_not_discarded(run, id)
+
+    async def _check_not_discarded(self, run: Run, id: str) -> None:
+        """Give a flow that has received a signal a limited time to validate it. Raises UsageError."""
+        number = request_number(id)
+        with trio.move_on_after(REACTION_SECONDS):
+            while not self._is_finished(run) and self.interaction.is_validating(run.id, number):
+                # An activation that only continues to wait has no event.
+                with trio.move_on_after(VALIDATION_POLL_SECONDS):
+                    await self._host.watchers.wait_changed(run.no)
+        if reason := discard_reason(self._view, run.no, number):
+            raise UsageError(f"run {run.id}: {reason}", hint="send a corrected signal, with a new id if you set one")
 
     async def request(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
         """Send a request, whose reply `interaction.reply` returns. Raises RunConflict if `id` had other data."""
@@ -550,6 +593,7 @@ class Runs(RunReader):
         run = self._run(run_id)
         answer = self._answers.signal_to(self._key(run, path), path, data)
         await self._answer(run, answer, answer.id, f"sent {format_attribution(by)}")
+        await self._check_not_discarded(run, answer.id)
 
     async def _answer(self, run: Run, answer: WaitAnswer, id: str, description: str) -> None:
         host = self._host

@@ -25,6 +25,7 @@ from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
 from graft.sim.flow.runs import SimulatedRun
+from graft.statuses import PARKED
 from graft.testing import _INHERITED_ENVIRONMENT
 
 
@@ -42,7 +43,7 @@ class PlayedRun:
     `UsageError` for an unknown name. The calls and counts of the run that `play` returns include those of its `others`.
 
     Attributes:
-        status: The status of the run, which is `running` if it has not finished.
+        status: The status of the run, which is `running` if it has not finished, or `parked` by an exception.
         outputs: The outputs of the run.
         errors: The error types that the run failed with.
         steps: The final status of each step, by path.
@@ -208,7 +209,7 @@ def _played_run(flow: NamedFlow | None, world: PlayedWorld, result: CaseResult, 
         prefixes = tuple(labels.path(id, "") for id in world.others.runs)
         paths = [path for path in result.steps if not path.startswith(prefixes)]
     return PlayedRun(
-        status=report.status,
+        status=report.status if world.parking_error(run) is None else PARKED,
         outputs=report.outputs or {},
         errors=tuple(world.error_types(report.id)),
         steps={path.removeprefix(prefix): result.steps[path].status for path in paths},

@@ -55,6 +55,7 @@ from graft_dsl.grammar.shapes import (
 from graft_dsl.kinds import KINDS
 from graft_dsl.python.casts import cast_tree, narrow_cast, without_cast
 from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
+from graft_dsl.python.error_policy import ERROR_OPTIONS
 from graft_dsl.python.lint import find_nondeterministic_calls, lint_flow_function
 from graft_dsl.python.literals import LiteralTracer, Source
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
@@ -327,6 +328,8 @@ class _Writer:
         if doc := inspect.getdoc(function.function):
             table["doc"] = doc
         for key, option in function.keys.items():
+            if key in ERROR_OPTIONS:
+                continue
             self.key(table, key.rstrip("_"), option, TOP_LEVEL_KEYS[key].shape if key in TOP_LEVEL_KEYS else _RAW, ())
         if params := self.params(function, where):
             table["params"] = params

@@ -24,6 +24,7 @@ from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
 from graft_dsl.python.carried_variables import ScopeWatch, reject_carried, reject_self_feeding
 from graft_dsl.python.carry import CarriedValues
+from graft_dsl.python.error_policy import read_error_policy
 from graft_dsl.python.options import Configured, StepOptions, without_using
 from graft_dsl.python.recording import (
     Argument,
@@ -546,6 +547,7 @@ class FlowFunction:
         functools.update_wrapper(self, function)
         self.function, self.keys = function, keys
         self.is_async = inspect.iscoroutinefunction(function)
+        self.error_policy = read_error_policy(self.options(), is_async=self.is_async)
         if self.is_async:
             self.__graft_function__ = function  # it is also the target of its own node
         self.params = inspect.signature(function).parameters
@@ -741,6 +743,8 @@ def flow(function: Any = None, /, **keys: Any) -> Any:
     Args:
         function: A function, or the path of a `.toml` file relative to the calling module.
         **keys: Top-level settings, as in a flow file: `version`, `timeout`, `resources`, `schedules` and so on.
+            With `on_error="park"`, an unexpected exception parks the run of an async flow instead of failing it.
+            `fail_on` then lists the exception classes that still fail it.
 
     Example::
 

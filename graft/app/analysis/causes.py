@@ -19,7 +19,7 @@ from graft.app.analysis.step_details import describe_retry
 from graft.app.analysis.time_spent import KEY_WAIT_PREFIX
 from graft.engine.jobs import UNCONFIRMED
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
-from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, sending_command
+from graft.plan.calls import MAX_CAUSES, NEEDS_KEYS, choose_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
@@ -203,6 +203,8 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("run", f"it waits for run {step.other_run}: see `graft explain {step.other_run}`")
     elif step.lacks_worker:
         yield Cause("worker", f"it continues when a worker connects: {start_worker_hint(tree.view.app)}")
+    elif step.parks_run and tree.view.is_parked_by_exception:
+        yield Cause("person", parked_by_exception_hint(tree.view.run_id, is_app=bool(tree.view.app)))
     elif tree.awaits_release(step):
         yield Cause("release", f"release {tree.view.release} of {tree.view.app} cannot continue it: {FIX_RELEASE_HINT}")
     elif tree.is_function(step) and not step.reason.startswith(UNPLACEABLE):
@@ -210,7 +212,7 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         remedy = (
             f"`graft upgrade {run} --to FLOW` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
         )
-        yield Cause("person", f"it cannot continue; use {remedy}")
+        yield Cause("person", f"it cannot continue; use {remedy}, which skips the flow's own cleanup")
     elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):
         yield Cause("timer", "sleeping" if step.reason == SLEEPING else "waiting between iterations", until=step.due_at)
     elif step.reason.startswith((APPROVAL, SIGNAL)):

@@ -258,6 +258,8 @@ def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dic
 
 def check_retry(view: RunView, path: str | None) -> None:
     """Raise RunConflict if there is nothing to retry."""
+    if view.is_parked_by_exception:
+        return
     if view.status not in FINAL:
         if uncertain := next((step.path for step in walk_steps(view.steps) if step.status == "uncertain"), None):
             hint = f"resolve it with `graft resolve {quote(f'{view.run_id}/{uncertain}')} --did`, or `--did-not`"
@@ -277,6 +279,8 @@ def check_retry(view: RunView, path: str | None) -> None:
 def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None = None) -> list[str]:
     """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
     check_retry(view, path)
+    if view.is_parked_by_exception:
+        return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}", *_file_changed(view)]
     if view.status not in FINAL:
         parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
         return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]

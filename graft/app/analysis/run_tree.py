@@ -82,7 +82,7 @@ class RunTree:
 
     def awaits_release(self, step: StepView) -> bool:
         """Return whether the step is parked because the release of its app cannot continue it."""
-        return bool(self.view.app) and step.parks_run
+        return bool(self.view.app) and step.parks_run and not self.view.is_parked_by_exception
 
     def is_final(self, step: StepView) -> bool:
         """Return whether the step is a `finally` node."""

@@ -36,10 +36,12 @@ from graft.app.simulation.service_literals import valid_services
 from graft.async_flows.exceptions import StepFailed, from_record
 from graft.async_flows.values.flow_values import restore_flow_result
 from graft.engine import Applied
+from graft.engine.calls import function_of as flow_function_of
+from graft.engine.operations.parking import parked_scope
 from graft.engine.records import Run
 from graft.errors import GraftError, UsageError
 from graft.ids import HOOK_MARK
-from graft.plan import Plan
+from graft.plan import ErrorRecord, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.calls import REQUEST_PREFIX, is_async, needs_coroutine
 from graft.plan.hooks import step_name as hook_name
@@ -169,6 +171,7 @@ class PlayedWorld(CaseWorld):
     ) -> None:
         super().__init__(evolve(scenario, known=answers or NOTHING_KNOWN), FlowTrial(options.seed))
         self._program = program
+        self.operators.retries_exceptions = False
         self._mocks = options.mocks
         self._is_real = options.real
         self._is_in_process = is_in_process
@@ -326,9 +329,17 @@ class PlayedWorld(CaseWorld):
         (member,) = self.cluster.processes.values()
         return member.orchestrator.values.plan(run.no).plan
 
+    def parking_error(self, run: SimulatedRun) -> ErrorRecord | None:
+        """Return the error of the exception that has parked a run, or None."""
+        (member,) = self.cluster.processes.values()
+        state = member.orchestrator.engine.state
+        scope = parked_scope(state, run.no)
+        function = None if scope is None else flow_function_of(state, scope)
+        return None if function is None else function.error
+
     def exception(self, run: SimulatedRun) -> BaseException | None:
-        """Return what a run has failed with, or None."""
-        if (error := self.run_errors.get(run.start.id)) is None:
+        """Return what has failed or parked a run, or None."""
+        if (error := self.run_errors.get(run.start.id) or self.parking_error(run)) is None:
             return None
         root = self.plan_of(run).root
         if self.steps.functions is not None and is_async(root):
@@ -349,8 +360,14 @@ class PlayedWorld(CaseWorld):
             # A bug in another run's function would show in nothing else, if the main run has already finished.
             if finding.rule == DEADLOCK or (finding.rule == "replay" and self.others.runs):
                 raise GraftError(finding.text, hint=finding.hint or None)
-        for run in () if allow_failed_runs else self.others.unawaited_failures():
-            hint = "if the test expects that, pass allow_failed_runs=True"
+        if allow_failed_runs:
+            return
+        hint = "if the test expects that, pass allow_failed_runs=True"
+        for run in self.others.runs.values():
+            if (error := self.parking_error(run)) is not None:
+                problem = f"a run of `{run.flow}` is parked by an exception: {error.title}"
+                raise GraftError(problem, hint=hint) from self.exception(run)
+        for run in self.others.unawaited_failures():
             raise GraftError(self.others.unawaited_failure(run).text, hint=hint) from self.exception(run)
 
     def _supply_hint(self, name: str) -> str:

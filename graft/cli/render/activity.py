@@ -38,6 +38,7 @@ INBOX_KINDS = {
     "approval": "needs approval",
     "doubt": "outcome uncertain",
     "parked": "gave up",
+    "exception": "parked by an exception",
     "unplaceable": "no member can run it",
     "no_worker": "no worker",
     "unreplayable": "parked by its release",

@@ -251,6 +251,12 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             (f"graft show {run}{flags}", "show what it is waiting for"),
             *_response_commands(view, waiting, run, flags),
         ]
+        if view.is_parked_by_exception:
+            return [
+                (f"graft logs {run}{flags}", "show the exception"),
+                (f"graft retry {run}{flags}", "continue, and rerun the step that failed"),
+                (f"graft inbox{flags}", "show the other ways to continue"),
+            ]
         if _app_advice(view):
             return [*commands, (f"graft status{flags}", "show the app's releases and workers")]
         if undo := next((step.path for step in waiting if undone_path(step.path) is not None), None):
@@ -277,7 +283,7 @@ def parked_commands(run_id: str, flags: str) -> list[tuple[str, str]]:
     return [
         (f"graft upgrade {run} --to FLOW{flags}", "continue with code that matches its history"),
         (f"graft retry {run}{flags}", "replay the same code, once what it reads is restored"),
-        (f"graft cancel {run}{flags}", "give it up, and run its undos"),
+        (f"graft cancel {run}{flags}", "give it up, and run its undos but not the flow's own cleanup"),
     ]
 
 

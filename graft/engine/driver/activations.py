@@ -21,7 +21,7 @@ import msgspec
 from attrs import evolve
 from msgspec.structs import replace
 
-from graft.engine.calls import RENAMED_REPEAT_RULES
+from graft.engine.calls import RENAMED_REPEAT_RULES, may_park, repeatable_calls
 from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
 from graft.engine.driver.state.param_history import declared_params, param_histories
@@ -108,7 +108,8 @@ class JournalReader:
             start = min(start, len(journal.entries))
             entries = self.entries(journal, journal.entries, start, is_requested=is_requested)
         else:
-            removed = [Entry("call", ordinal) for ordinal in journal.removed() if ordinal >= start - REMOVED_START]
+            ordinals = repeatable_calls(self._scope, journal)
+            removed = [Entry("call", ordinal) for ordinal in ordinals if ordinal >= start - REMOVED_START]
             entries = self.entries(journal, removed, 0, is_requested=True)
         return JournalPage(
             epoch=history.epoch,
@@ -124,6 +125,7 @@ class JournalReader:
             supports_patches=self._values.rules >= 10,
             patches=dict(journal.patches),
             handled=journal.handled(history),
+            may_park=may_park(self._scope, self._values.rules),
         )
 
     def entries(self, journal: Journal, entries: Sequence[Entry], start: int, *, is_requested: bool) -> list[PageEntry]:
@@ -298,7 +300,8 @@ class ActivationLookup(Lookup):
         page.confirmed = 0 if function is None else function.prediction
         own = split_app_base(run.base)
         if history.has_removed and own is not None:
-            page.has_removed = any(journal.calls[ordinal].call.release != own.release for ordinal in journal.removed())
+            removed = repeatable_calls(scope, journal)
+            page.has_removed = any(journal.calls[ordinal].call.release != own.release for ordinal in removed)
         return page
 
 
@@ -410,6 +413,10 @@ def _check_fits_journal(activation: Activation, journal: Journal, history: Histo
     ordinals.update(activation.conversions)
     if activation.seen > journal.events + predicted_events or not ordinals <= journal.calls.keys():
         raise ValueError("it refers to entries that the journal does not have")
+    if (parking := activation.parking) is not None:
+        has_message = any(entry.kind == "finish" and entry.ordinal == parking.message for entry in journal.entries)
+        if not 0 < parking.position <= journal.events + predicted_events or (parking.message and not has_message):
+            raise ValueError("it is parked by an event that the journal does not have")
     # The journal also holds the calls that a retry has removed, which may be half of them.
     call_count = journal.end - history.first + len(activation.calls)
     if call_count > 2 * MAX_CALLS:

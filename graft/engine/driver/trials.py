@@ -20,7 +20,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import BlockGraph, plan_graph
 from graft.engine.journal import Entry, Journal
 from graft.engine.operations.plan_change import ChangedNodes, incompatible_ordinals
-from graft.engine.operations.rewind import rewind
+from graft.engine.operations.rewind import rewind, rewind_parked
 from graft.engine.records import NONE, UNDO, History, Scope, Step
 from graft.plan import ErrorRecord, Param, Plan
 from graft.plan.apps import split_app_base
@@ -133,11 +133,22 @@ def current_replay(values: Values, scope: Scope) -> Replay:
     graph = values.graph(scope).static
     journal = values.journal(scope)
     if journal is not None and scope.history is not None:
-        return Replay(scope, graph, journal.copy(), scope.history)
+        return _unfinished_replay(values, scope, graph, journal, scope.history)
     first = len(graph.nodes)
     journal = Journal(first)
     journal.append(Entry("start", HISTORY_VERSION, values.run(scope.run).started_wall))
     return Replay(scope, graph, journal, History(first=first, end=first, swept=first))
+
+
+def _unfinished_replay(values: Values, scope: Scope, graph: BlockGraph, journal: Journal, history: History) -> Replay:
+    """Return the replay of a live flow, which is rewound if an exception has parked it."""
+    if scope.parking is None:
+        return Replay(scope, graph, journal.copy(), history)
+    steps = (values.step(scope.run, scope.no, ordinal) for ordinal in journal.order())
+    calls = {step.ordinal: step for step in steps if step is not None}
+    rewound = rewind_parked(journal, calls, scope.parking, (), lambda step: step.child != NONE, values.clock)
+    history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
+    return Replay(scope, graph, journal.copy(rewound.entries), history)
 
 
 class TrialLookup(Lookup):
@@ -306,7 +317,7 @@ class ContinuingScopes:
         function = self._steps.get(scope.no, {}).get(graph.body[-1])
         if function is None or function.status in FINAL:
             return None, continuing
-        return Replay(scope, graph, journal.copy(), history), continuing
+        return _unfinished_replay(self._values, scope, graph, journal, history), continuing
 
     def _rewound_replay(
         self, scope: Scope, graph: BlockGraph, journal: Journal, history: History

@@ -13,6 +13,7 @@ and chunks from before a restart expire (`graft.engine.operations.expiry`).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -21,6 +22,7 @@ from graft.engine.commands import AppendChunks, ChunkBatch
 from graft.engine.effects import Announced
 from graft.engine.records import (
     CHUNKS,
+    NONE,
     PUBLISHED,
     RECEIVER,
     REPLY,
@@ -34,8 +36,10 @@ from graft.engine.records import (
     slot_key,
 )
 from graft.engine.state import State
-from graft.plan.calls import Activation
+from graft.plan.calls import Activation, describe_signal
+from graft.statuses import DISCARDED, WARNING_PREFIX
 
+MAX_DISCARD_REASON: Final = 800  # characters
 _pack: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -71,6 +75,25 @@ def record_activation(s: State, run: Run, activation: Activation) -> None:
         s.write("values", slot_key(run.no, number, REPLY), _pack((reply.status, bytes(reply.value))))
     if topics:
         s.effects.append(Announced(run.no, tuple(topics)))
+
+
+def restore_fields(s: State, run: Run, fields: Sequence[tuple[str, bytes | None]]) -> None:
+    """Give published fields their earlier values, and delete those that have none."""
+    for name, value in fields:
+        row = None if value is None else _pack((name, value))
+        s.write("values", series_key(run.no, PUBLISHED, digest(name.encode())), row)
+    if fields:
+        s.edit(run)
+        run.published += 1
+        s.effects.append(Announced(run.no, (STATE_TOPIC,)))
+
+
+def discard_message(s: State, run: Run, number: int, signal: str, reason: str) -> None:
+    """Record in place of a reply that the flow does not get a message, although a wait has received it."""
+    text = f"{describe_signal(signal)} was {DISCARDED}: {reason}"[:MAX_DISCARD_REASON]
+    s.write("values", slot_key(run.no, number, REPLY), _pack((DISCARDED, msgspec.json.encode(text))))
+    s.record_event(run.no, 0, NONE, "answered", WARNING_PREFIX + text, run.generation)
+    s.effects.append(Announced(run.no, (number,)))
 
 
 def function_finished(s: State, run: Run) -> None:

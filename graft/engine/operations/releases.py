@@ -22,7 +22,7 @@ from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, Node
 from graft.plan.apps import REPLAY, app_base, release_key, release_of
 from graft.plan.calls import is_function
-from graft.statuses import FINAL, MOVED, RELEASE_GAVE_UP
+from graft.statuses import EXCEPTION_GAVE_UP, FINAL, MOVED, RELEASE_GAVE_UP
 
 
 def _current_release(s: State, run: Run) -> Release | None:
@@ -111,6 +111,9 @@ def _untried_release(s: State, run: Run) -> Release | None:
         for release in s.releases_of(own.app)
         if release.has_workers and (release.extended if release.release == own.release else release.offered) > run.moved
     ]
+    if s.scopes[run.no, 0].parking is not None:
+        # An earlier release may lack `on_error="park"`, and would fail the run.
+        offers = [offer for offer in offers if offer.release == s.apps[own.app].current]
     return max(offers, key=lambda offer: (offer.release == s.apps[own.app].current, offer.offered), default=None)
 
 
@@ -127,7 +130,9 @@ def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
         steps.refund(s, step, f"{MOVED}{s.release_name(run)}")
         return
     step.error = error
-    steps.park(s, step, f"{RELEASE_GAVE_UP}{error.title}"[: calls.MAX_REASON])
+    has_raised = s.scope_of(step).parking is not None and is_function(s.node_of(step))
+    prefix = EXCEPTION_GAVE_UP if has_raised else RELEASE_GAVE_UP
+    steps.park(s, step, f"{prefix}{error.title}"[: calls.MAX_REASON])
 
 
 def retry_parked(s: State) -> None:

@@ -90,6 +90,20 @@ def next_generation(
         s.keys.hold(key, run_owner(run.no))
     answers.drop_early(s, run, lambda answer: answers.addressee(answer) is not None)
     undone = undo.delete_undo_scopes(s, s.scopes_of_run(run.no), s.steps_of_run(run.no))
+    rerun = select_steps(s, run, undone, from_step, change)
+    _reopen(s, s.scopes[run.no, 0], rerun)
+    peer_waits.reopen_signals(s, run, lambda closed: is_removed(s, run, closed))
+    shared_state.rebuild(s, run)
+    pause_suspect_saga(s, run)
+    if s.meta.rules >= 10:
+        key_choice.require(s, run)
+    return rerun.cleanups
+
+
+def select_steps(
+    s: State, run: Run, undone: dict[int, set[int]], from_step: tuple[int, int] | None, change: ChangedNodes = NO_CHANGE
+) -> RerunSet:
+    """Return the steps that run again even if they have succeeded, because they were undone, named or changed."""
     rerun = RerunSet(undone, s.steps_of_run(run.no), change)
     for no, ordinals in list(rerun.undone.items()):
         rerun.open_ancestors(s, s.scopes[run.no, no])
@@ -100,16 +114,10 @@ def next_generation(
         rerun.forced.setdefault(from_step[0], set()).add(from_step[1])
         rerun.open_ancestors(s, s.scopes[run.no, from_step[0]])
         rerun.name_ancestors(s, s.steps[run.no, *from_step])
-    _reopen(s, s.scopes[run.no, 0], rerun)
-    peer_waits.reopen_signals(s, run, lambda closed: _is_removed(s, run, closed))
-    shared_state.rebuild(s, run)
-    pause_suspect_saga(s, run)
-    if s.meta.rules >= 10:
-        key_choice.require(s, run)
-    return rerun.cleanups
+    return rerun
 
 
-def _is_removed(s: State, run: Run, closed: ClosedSignal) -> bool:
+def is_removed(s: State, run: Run, closed: ClosedSignal) -> bool:
     """Return whether a retry has removed the call that closed a signal. If not, the flow would not drain it again."""
     step = s.steps.get((run.no, closed.scopes[0], closed.ordinal))
     return step is None or step.earlier
@@ -213,7 +221,7 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
         made,
         failed_at,
         invalid,
-        lambda step: step.ordinal not in forced and _can_reopen_call(s, step, rerun, reserved_keys),
+        lambda step: step.ordinal not in forced and can_reopen_call(s, step, rerun, reserved_keys),
         s.meta.clock,
     )
     remaining = {entry.ordinal for entry in plan.entries if entry.kind == "call"}
@@ -251,6 +259,13 @@ def _reopen_async(s: State, scope: Scope, children: dict[int, Step], rerun: Reru
     _resume_body(s, scope, children, set())
     for ordinal in sorted(plan.reopened):
         _reopen_inside(s, made[ordinal], rerun)
+
+
+def reopen_call(s: State, step: Step, rerun: RerunSet) -> None:
+    """Reopen a finished sub-flow of a flow that is live."""
+    s.move(step, "reopen", s.run_of(step).reason)
+    _reopen_step(s, s.scope_of(step), step)
+    _reopen_inside(s, step, rerun)
 
 
 def _reopen_inside(s: State, step: Step, rerun: RerunSet) -> None:
@@ -302,7 +317,7 @@ def _can_reopen(s: State, step: Step, rerun: RerunSet) -> bool:
     return s.graph_of(child).role == "body"
 
 
-def _can_reopen_call(s: State, step: Step, rerun: RerunSet, reserved_keys: Counter[str]) -> bool:
+def can_reopen_call(s: State, step: Step, rerun: RerunSet, reserved_keys: Counter[str]) -> bool:
     """Return whether a call can continue. If earlier calls need its key, the flow makes it again, and it waits."""
     return _can_reopen(s, step, rerun) and (s.meta.rules < 10 or reserve_keys(s, step, reserved_keys))
 

@@ -28,7 +28,7 @@ from typing import NamedTuple
 from graft.engine.journal import Entry, Journal
 from graft.engine.records import Step
 from graft.plan.actions import PeerAction, PythonAction
-from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call, EntryKind
+from graft.plan.calls import EVENTS, RAISED_BY_FLOW, Call, EntryKind, Parking
 
 
 class Rewind(NamedTuple):
@@ -104,6 +104,39 @@ def rewind(
     entries = [entry for entry in prefix if entry.kind != "call" or entry.ordinal not in removed]
     entries.extend(_finish_events(ended, later, clock))
     return Rewind(entries, seen, reopened)
+
+
+def rewind_parked(
+    journal: Journal,
+    steps: Mapping[int, Step],
+    parking: Parking,
+    rerun: Collection[int],
+    can_reopen: Callable[[Step], bool],
+    clock: int,
+) -> Rewind:
+    """Plan the rewind of a flow that an exception has parked. See `rewind`.
+
+    If the flow's own code has raised the exception, the event at the cut stands, and only the reaction to it is
+    removed. The sleeps in progress count as reopened, since an entity's schedule must not shift with each outage.
+    """
+    cut, seen = _find_cut(journal, parking.position, rerun)
+    event = journal.entries[cut]
+    if event.kind == "start":
+        return Rewind([event], seen, set())
+    event_stands = not parking.reruns_call and event.ordinal not in rerun
+
+    def continues(step: Step) -> bool:
+        call = journal.calls[step.ordinal].call
+        is_sleep = not (call.template or call.is_timeout or step.ordinal in rerun)
+        return is_sleep or (event_stands and step.ordinal == event.ordinal) or can_reopen(step)
+
+    plan = rewind(journal, steps, parking.position, rerun, continues, clock)
+    if not event_stands:
+        return plan
+    reactions = [entry for entry in plan.entries if entry.kind != "finish" or entry.ordinal != event.ordinal]
+    indexes = [index for index, entry in enumerate(reactions) if entry.kind in EVENTS]
+    reactions.insert(indexes[seen] if seen < len(indexes) else len(reactions), event)
+    return Rewind(reactions, seen, plan.reopened - {event.ordinal})
 
 
 def _find_cut(journal: Journal, failed_at: int, rerun: Collection[int]) -> tuple[int, int]:

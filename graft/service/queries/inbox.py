@@ -23,7 +23,7 @@ from graft.formatting import counted
 from graft.namespaces import belongs_to, unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, release_of, start_worker_hint
-from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX
+from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, is_function, parked_by_exception_hint
 from graft.plan.types import render_type
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import notice_path, step_reason
@@ -102,6 +102,14 @@ def _parked_items(
         path = paths.path(run.no, step.scope, step.ordinal)
         node = paths.node(values.scope(run.no, step.scope), step.ordinal)
         parks_run = awaits_code(step, node)
+        parking = values.scope(run.no, step.scope).parking
+        if parking is not None and is_function(node) and step.error is not None:
+            hint = parked_by_exception_hint(unqualified(run.id), is_app=bool(step.release))
+            message_path = paths.path(run.no, step.scope, parking.message) if parking.message else ""
+            text = f"{step.error.title}; {hint}"
+            return InboxItem(
+                run.id, run.name, path, "exception", text, since, parks_run=True, message_path=message_path
+            )
         # The step's reason has only the start of the cause, and its error has all of it.
         if step.release and parks_run:
             cause = step.reason.removeprefix(f"{GAVE_UP}: ") if step.error is None else step.error.title

@@ -25,6 +25,7 @@ from graft.api.runs import (
     condition,
     error_line,
 )
+from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.secret_params import mask
@@ -364,7 +365,7 @@ class TreeBuilder:
         calls, omitted = range(scope.history.first, scope.history.end - WIDE_MAP), 0
         for step in steps:
             is_uneventful = step.status == "succeeded" and not step.reason.startswith(WARNING_PREFIX)
-            if is_uneventful and step.ordinal in calls and step.ordinal != named:
+            if is_uneventful and step.ordinal in calls and step.ordinal != named and not self._discard_reason(step):
                 omitted += 1
             else:
                 yield step
@@ -477,6 +478,8 @@ class TreeBuilder:
         if _is_expired(step, self._wall):
             reason = f"expired; `on_timeout` applies when the run continues (`graft resume {self._run.id}`)"
             step = replace(step, status="timed_out", reason=reason, ended_wall=step.wake + self._meta.clock_offset)
+        elif reason := self._discard_reason(step):
+            step = replace(step, status="skipped", reason=reason)
         self._count(step.status)
         child = self.scopes.get(step.child) if step.child != NONE else None
         is_map = child is not None and child.kind == "map"
@@ -490,7 +493,7 @@ class TreeBuilder:
             ended_at=step.ended_wall or None,
             error=None if step.error is None else self._paths.resolve_error(scope.run, step.error),
             reason=self._reason(step),
-            has_out=step.status == "succeeded",
+            has_out=step.status == "succeeded" or (step.status == "skipped" and bool(step.answer)),
             children=() if child is None else self.scope_steps(child),
             map_total=child.total if child is not None and is_map else None,
             map_done=child.total - child.remaining if child is not None and is_map else None,
@@ -506,6 +509,10 @@ class TreeBuilder:
             parks_run=awaits_code(step, node),
             is_unresolved=step.status in FINAL and step.has_unreported_effect and node.effect == "once",
         )
+
+    def _discard_reason(self, step: Step) -> str:
+        """Return why the message of a wait was discarded. The engine counts that wait as a success, for replays."""
+        return discard_reason(self._view, step.run, step.answer) if step.answer else ""
 
     def _due_at(self, step: Step) -> int | None:
         meta = self._meta

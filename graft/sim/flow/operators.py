@@ -11,8 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
-from graft.engine.commands import AnswerWait, Command, ResolveStep, RetryRun
+from graft.engine.commands import AnswerWait, CancelRun, Command, ResolveStep, RetryRun
 from graft.engine.driver.state.answers import form_answer
+from graft.engine.operations import parking
 from graft.engine.records import NONE, Step
 from graft.engine.suspects import MAY_HAVE_RUN
 from graft.errors import AbsentValue
@@ -28,6 +29,7 @@ from graft.sim.flow.invariants import Finding, key_template
 from graft.sim.flow.mock_values import param_example
 from graft.sim.flow.steps import MockWorker, known_name, mocked_latency_us, recorded_value
 from graft.sim.rng import stream
+from graft.statuses import BAD, EXCEPTION_GAVE_UP
 
 READ_US: Final = 1_000_000  # minimum response time
 ANSWER_US: Final = 2_000_000  # mean additional response time
@@ -49,6 +51,7 @@ class Operators:
         self.cluster: FlowCluster
         self.confirm: Callable[[StepKey], bool] = lambda key: True  # whether to send an answer that is due
         self.unblocked: list[str] = []
+        self.retries_exceptions = True  # whether a run that an exception has parked gets help
         self.gaps: set[Gap] = set()
         self._interventions = 0
         self._history = 0  # the number of forced failovers
@@ -121,14 +124,28 @@ class Operators:
         for leader, step, path in self._blocked_steps(run):
             if _has_invalid_inputs(step) and path in self.unblocked:
                 continue
+            if step.reason.startswith(EXCEPTION_GAVE_UP) and not self._fix_causes(leader, step):
+                continue
             self.unblocked.append(path)
             self._interventions += step.error != MAY_HAVE_RUN  # a forced failover affects any number of steps
             command, action = self._intervention(leader, step), f"retries `{path}`"
             if isinstance(command, ResolveStep):
                 action = f"resolves `{path}`: it {'took' if command.had_effect else 'did not take'} effect"
+            elif isinstance(command, CancelRun):
+                action = "cancels the parked run, whose cleanup has run"
             self._perform(action, command)
             return True
         return False
+
+    def _fix_causes(self, leader: FlowMember, function: Step) -> bool:
+        """Stop the failures of the steps that have parked a flow. Return False if a retry would change nothing."""
+        if not self.retries_exceptions or function.error is None or not function.error.cause:
+            return False
+        steps = leader.orchestrator.engine.state.steps_of_run(function.run)
+        keys = [(step.run, step.scope, step.ordinal) for step in steps if step.status in BAD]
+        paths = [path for key in keys if (path := self.cluster.step_path(leader, key)) not in self.unblocked]
+        self.unblocked.extend(paths)
+        return bool(paths)
 
     def diagnose(self, run: int) -> Iterator[Finding]:
         """Yield a finding for each blocked step that no operator will rescue."""
@@ -137,6 +154,9 @@ class Operators:
             if step.error is not None and _has_invalid_inputs(step):
                 text = f"`{path}` can never succeed, so the run does not finish: {step.error.title}"
                 yield Finding("no_end", name, text, _invalid_inputs_hint(name, step.error.title))
+            elif step.error is not None and step.reason.startswith(EXCEPTION_GAVE_UP):
+                text = f"`{path}` is parked by an exception, so the run does not finish: {step.error.title}"
+                yield Finding("no_end", name, text, "fix the cause, catch the exception, or list it in `fail_on`")
             elif self._simulation.unattended:
                 state = "uncertain" if step.status == "uncertain" else "parked"
                 text = f"the run does not finish without an operator: `{path}` is {state} ({step.reason})"
@@ -153,6 +173,10 @@ class Operators:
 
     def _intervention(self, leader: FlowMember, step: Step) -> Command:
         key = (step.run, step.scope, step.ordinal)
+        state = leader.orchestrator.engine.state
+        scope = parking.parked_scope(state, step.run)
+        if scope is not None and parking.steps_since_exception(state, scope):
+            return CancelRun(step.run, NONE, NONE, "cancelled by an operator")
         if step.status != "uncertain":
             return RetryRun(*key)
         run = leader.orchestrator.values.run(step.run)

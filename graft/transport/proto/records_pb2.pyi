@@ -1033,7 +1033,7 @@ class TrialInput(_message.Message):
     def __init__(self, function: _Optional[_Union[NeededFunction, _Mapping]] = ..., variables: _Optional[bytes] = ..., hidden: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class InboxItem(_message.Message):
-    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run", "has_conversation", "is_notice")
+    __slots__ = ("run_id", "name", "path", "kind", "ask", "since", "until", "fields", "by", "address", "lost_signal", "returns", "parks_run", "has_conversation", "is_notice", "message_path")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1056,6 +1056,7 @@ class InboxItem(_message.Message):
     PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
     HAS_CONVERSATION_FIELD_NUMBER: _ClassVar[int]
     IS_NOTICE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_PATH_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     path: str
@@ -1071,7 +1072,8 @@ class InboxItem(_message.Message):
     parks_run: bool
     has_conversation: bool
     is_notice: bool
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ..., is_notice: bool = ...) -> None: ...
+    message_path: str
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ..., is_notice: bool = ..., message_path: _Optional[str] = ...) -> None: ...
 
 class ArtifactView(_message.Message):
     __slots__ = ("path", "name", "size", "sha256", "mode")

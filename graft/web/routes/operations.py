@@ -64,10 +64,11 @@ class ApproveRequest:
 
 @frozen
 class RejectRequest:
-    """The rejection of an approval."""
+    """The rejection of an approval or a message. With `force`, a message is rejected although steps have run since."""
 
     path: StepPath
     reason: str = ""
+    force: bool = False
 
 
 @frozen
@@ -177,8 +178,8 @@ async def approve_step(service: Service, run_id: str, body: ApproveRequest, requ
 
 
 async def reject_step(service: Service, run_id: str, body: RejectRequest, request_id: str) -> None:
-    """Deny an approval."""
-    await service.submit(operations.Reject(run_id, body.path, body.reason, request_id))
+    """Deny an approval, or reject the message that has parked a run (`message_path` in the inbox)."""
+    await service.submit(operations.Reject(run_id, body.path, body.reason, request_id, body.force))
 
 
 async def signal_run(service: Service, run_id: str, body: SignalRequest, request_id: str) -> None:

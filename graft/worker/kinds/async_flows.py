@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from graft.async_flows import interpreter
 from graft.async_flows.exceptions import FlowError, StepFailed, chain_of, origin_of, store_exception
@@ -335,7 +336,7 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
         except AttemptLost:
             raise
         except StepFailure as failure:
-            return Outcome("failed", error=attempt.record(failure), adds=activation)
+            return Outcome("failed", error=attempt.record(failure), adds=_encode_failed(report))
     stored = None
     if not isinstance(error, FlowError):
         for raised in chain_of(error):
@@ -343,7 +344,11 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
         log_traceback(attempt.log, error, attempt.redactor, attempt.assignment.workspace.bundle)
         stored = store_exception(error, attempt.redact_result, attempt.warn)
     attempt.exception = error
-    return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=activation)
+    return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=_encode_failed(report))
+
+
+def _encode_failed(report: Report) -> bytes:
+    return encode_activation(replace(report.activation, parking=report.parking))
 
 
 async def _encode_result(attempt: RunningAttempt, host: FlowHost, report: Report) -> bytes:

@@ -68,7 +68,7 @@ def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_
             note(f"run {run_id} is still paused: see `graft inbox{location.flags}`")
             return exit_codes.SUCCEEDED
         if run.is_interrupted:
-            note(f"resuming {run_id} {'in the owning process' if engine.is_remote else 'here'}")
+            note(_describe_resume(engine, run_id))
             await engine.submit(Resume(run_id))
         if engine.is_remote:
             return exit_codes.SUCCEEDED
@@ -76,6 +76,10 @@ def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_
 
     with Interrupts() as interrupts:
         return run_with_service(location, interrupts, body)
+
+
+def _describe_resume(engine: Service, run_id: str) -> str:
+    return f"resuming {run_id} {'in the owning process' if engine.is_remote else 'here'}"
 
 
 def approval_responder(
@@ -101,7 +105,13 @@ def approval_responder(
 def signal_responder(run: str, name: str, data: Any, start: tuple[str, dict[str, Any]] | None = None) -> Responder:
     async def answer(engine: Service, id: str) -> tuple[str, str]:
         run_id = await _send(engine, Signal(run, name, data, id), start)
-        return run_id, f"sent {name} to {run_id}"
+        message = f"sent {name} to {run_id}"
+        if (await engine.summary(run_id)).is_interrupted and (await engine.published(run_id)).is_behind:
+            # An async flow validates the signal once it runs. A repeat delivers nothing, and reports the outcome.
+            await engine.submit(Resume(run_id))
+            await engine.submit(Signal(run_id, name, data, id))
+            message += f"\n{_describe_resume(engine, run_id)}"
+        return run_id, message
 
     return answer
 
@@ -168,15 +178,21 @@ def _field(text: str) -> tuple[str, str]:
 @click.command("reject")
 @run_argument()
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
+@click.option("--force", is_flag=True, help="Reject a message although steps have run since. Their effects remain.")
 @note_option
 @waiting_options
 @location_options
-def reject(run: str, step_name: str | None, reason: str, no_wait: bool, as_json: bool, location: Location) -> int:
+def reject(
+    run: str, step_name: str | None, force: bool, reason: str, no_wait: bool, as_json: bool, location: Location
+) -> int:
     """Reject a waiting step. It fails with the error `rejected`, which the flow can catch.
+
+    If STEP has received the message that parked its run, reject that message. Its sender gets an error, and the run
+    continues with the state from before it. `graft inbox` shows the command.
 
     STEP and interrupted runs are handled as in `graft approve`.
     """
-    answer = approval_responder(partial(Reject, reason=reason), "rejected", run, step_name)
+    answer = approval_responder(partial(Reject, reason=reason, force=force), "rejected", run, step_name)
     return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
 
 
@@ -260,6 +276,8 @@ def request(
             run = await engine.summary(run_id)
             if run.reason.endswith(NEEDS_KEYS):
                 note(f"it was restored, and is paused: {choose_keys_hint(run_id)}")
+            elif run.is_parked:
+                note(f"it is parked: see `graft inbox{location.flags}`")
             elif run.paused == MANUAL:
                 note(f"it is paused: see `graft inbox{location.flags}`")
             return exit_codes.WAITING

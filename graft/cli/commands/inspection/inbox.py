@@ -88,6 +88,11 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
     elif item.kind in APP_KINDS:
         yield [(f"  graft status{flags}", ""), ("    shows the app's releases and workers", "dim")]
+    elif item.kind == "exception":
+        yield [(f"  graft retry {quote(item.run_id)}{flags}", "")]
+        if item.message_path:
+            command = f"  graft reject {quote(f'{item.run_id}/{item.message_path}')}{flags}"
+            yield [(command, ""), ("    continue without the message that parked it", "dim")]
     elif item.parks_run:
         for suggestion, purpose in parked_commands(item.run_id, flags):
             yield [(f"  {suggestion}", ""), (f"    {purpose}", "dim")]

@@ -9,6 +9,7 @@ import msgspec
 
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import CHUNKS, PUBLISHED, RECEIVER, REPLY, REQUEST, run_key, series_key, slot_key
+from graft.statuses import DISCARDED
 
 
 class StreamRow(NamedTuple):
@@ -45,9 +46,19 @@ def receiver_of(view: StateView, run: int, number: int) -> tuple[int, int] | Non
 
 
 def stored_reply(view: StateView, run: int, number: int) -> tuple[str, bytes] | None:
-    """Return the status and the JSON of the reply to a request."""
+    """Return the status and the JSON of the reply to a request. One that was discarded counts as unanswered."""
     reply: tuple[str, bytes] | None = _row(view, run, number, REPLY)
+    if reply is not None and reply[0] == DISCARDED:
+        return "unanswered", reply[1]
     return reply
+
+
+def discard_reason(view: StateView, run: int, number: int) -> str:
+    """Return why a signal or a request was discarded, or "" if it was not."""
+    row = _row(view, run, number, REPLY)
+    if row is None or row[0] != DISCARDED:
+        return ""
+    return msgspec.json.decode(row[1], type=str)
 
 
 def published_fields(view: StateView, run: int) -> dict[str, bytes]:

@@ -60,6 +60,15 @@ class InteractionReader:
         run = self.run(run_id)
         return not run.paused and any(status != "waiting" for status in self._lagging(run, messages))
 
+    def is_validating(self, run_id: str, number: int) -> bool:
+        """Return whether a flow is about to check a signal against a type that may have Python validators."""
+        for scope in self._values.async_scopes(self.run(run_id).no):
+            for receipt in history_of(scope).receipts:
+                if receipt.number == number:
+                    returns = self._values.paths.node(scope, receipt.ordinal).returns
+                    return returns is not None and self.is_reacting(run_id, {number})
+        return False
+
     def _lagging(self, run: Run, messages: Set[int]) -> list[str]:
         """Return the status of each flow function that has yet to react to its start or to one of `messages`.
 

@@ -11,7 +11,7 @@ from graft.plan import ErrorRecord
 from graft.plan.error_types import PLAIN
 from graft.plan.spilled import summarize
 from graft.plan.tags import displayed
-from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE, NO_APP_WORKER, RELEASE_GAVE_UP, UNPLACEABLE
+from graft.statuses import APPROVAL, CHECK_INCONCLUSIVE, EXCEPTION_GAVE_UP, NO_APP_WORKER, RELEASE_GAVE_UP, UNPLACEABLE
 
 MAX_VALUE: Final = 80  # characters
 MAX_REASON: Final = 200
@@ -23,6 +23,7 @@ UNUSABLE: Final = "its check says that it happened, but the result cannot be use
 DISPLAY_PHRASES: Final = {
     UNPLACEABLE + NO_APP_WORKER: NO_APP_WORKER,
     RELEASE_GAVE_UP: "parked by its release: ",
+    EXCEPTION_GAVE_UP: "parked by an exception: ",
     "between two rounds": "between iterations",
     "nobody answered in time": "the wait timed out",
     "it cannot start yet: ": "deferred: ",

@@ -22,6 +22,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   trigger: ["Paused trigger", "warning", Pause],
   unplaceable: ["No member can run it", "warning", CircleHelp],
   no_worker: ["No worker is connected", "warning", CircleHelp],
+  exception: ["Parked by an exception", "danger", OctagonAlert],
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
   store_full: ["Store full", "danger", OctagonAlert],
   reassigned_key: ["Map items changed", "warning", CircleHelp],

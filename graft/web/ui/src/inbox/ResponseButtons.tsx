@@ -38,6 +38,18 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           Open run
         </Link>
       )}
+      {item.kind === "exception" && (
+        <>
+          {item.message_path && (
+            <Button icon={X} {...opens("reject")}>
+              Reject message
+            </Button>
+          )}
+          <Button icon={RotateCw} variant="primary" {...opens("retry")}>
+            Retry
+          </Button>
+        </>
+      )}
       {item.kind === "parked" && !item.parks_run && (
         <>
           <Button {...opens("resolve")}>Resolve</Button>

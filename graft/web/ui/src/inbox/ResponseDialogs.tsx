@@ -66,7 +66,8 @@ export function ApproveDialog({ item, onClose }: Props) {
 }
 
 export function RejectDialog({ item, onClose }: Props) {
-  const { run_id: runId, path } = item;
+  const runId = item.run_id;
+  const path = item.message_path || item.path;
   const request = useRunRequest(runId);
   return (
     <ActionDialog
@@ -80,9 +81,13 @@ export function RejectDialog({ item, onClose }: Props) {
       }
     >
       <Prompt item={item} />
-      <p className="muted">
-        The step fails with the error <code>rejected</code>.
-      </p>
+      {item.message_path ? (
+        <p className="muted">The sender gets an error, and the run continues with the state from before the message.</p>
+      ) : (
+        <p className="muted">
+          The step fails with the error <code>rejected</code>.
+        </p>
+      )}
       <ReasonField />
     </ActionDialog>
   );

@@ -57,9 +57,9 @@ export function Attention({ run }: { run: Run }) {
       {run.error && <ErrorSummary error={run.error} line={run.error_line} />}
       {!run.error && run.status === "cancelled" && run.reason && <Notice>{run.reason}</Notice>}
       {notice && <Notice tone="warning">{notice}</Notice>}
-      {run.is_parked && (
+      {run.is_parked && !items.some((item) => item.kind === "exception") && (
         <Notice tone="warning">
-          <Message text={parkedNotice(run)} />
+          <Message text={`${parkedNotice(run)} Cancelling it runs its undos, but not the flow's own cleanup.`} />
         </Notice>
       )}
       {items.length > 0 && (
