@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from graft.testing import play
 from tests.support.forking import graft_command
 from tests.support.terminals import environment
 
@@ -61,3 +62,10 @@ def test_only_a_committed_transaction_is_undone_and_a_retry_repeats_it(run, tmp_
     assert run("retry", "r") == (1, [30, -30])
     (tmp_path / "receipt.template").touch()
     assert run("retry", "r") == (0, [30, -30, 30])
+
+
+def test_play_undoes_it_too(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "played_orders.py").write_text(FLOW % "thread")
+    played = play(tmp_path / "played_orders.py", real=True)
+    assert (played.steps["charge"], played.steps.get("charge.undo")) == ("failed", "succeeded")

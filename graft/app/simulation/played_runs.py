@@ -276,7 +276,9 @@ class PlayedWorld(CaseWorld):
             or (settings is not None and settings.real)
             or (self._is_real and (settings is None or (settings.returns is None and not settings.model)))
         )
-        attempt = InlineAttempt(assignment, attempt.open_stream()) if is_real else attempt
+        if is_real:
+            # Unlike a mock, a real task gets its secrets.
+            attempt.assignment = assignment
         mocked.heartbeat_value = lambda: attempt.heartbeat_value
 
         def resolve_task(target: str) -> PythonFunction:
