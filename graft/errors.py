@@ -58,6 +58,8 @@ class GraftError(Exception):
 class ErrorCode(StrEnum):
     """The values of `UsageError.code`. They cross the wire, so they never change."""
 
+    ALIAS_FAILED = "alias_failed"
+    """A start needs an alias whose last run has failed after it answered a request."""
     ALIAS_HELD = "alias_held"
     """A retry needs its run's alias, which an unfinished run has."""
     AWAITED = "awaited"

@@ -138,6 +138,7 @@ NO_CLEANUP: Final = f"{CLEANUP_SKIPPED}, because its release could not continue 
 NO_CLEANUP_WHILE_PARKED: Final = f"{CLEANUP_SKIPPED}, because it was parked"  # suffix, outside an app
 DISCARDED: Final = "discarded"  # the stored outcome of a message that was set aside, or that a user has rejected
 RESOLVED: Final = "resolved by a person"
+RETRIED_WITH: Final = "retried with run "  # precedes the id of the parent that has reopened a run
 REOPENED: Final = "retried by a person"
 UPGRADED: Final = "the run was moved to another plan, by which it begins anew"
 STOPPED_OUTSIDE: Final = "the worker was told to stop it"

@@ -170,6 +170,7 @@ class FlowDecl:
     labels: tuple[tuple[str, str], ...] = ()
     timeout_ms: int | None = None
     hosts: Literal["private", "shared"] | None = None  # None if not declared
+    hold_alias: bool = True
     params: dict[str, ParamDecl] = field(factory=dict)
     secrets: dict[str, SecretDecl] = field(factory=dict)
     pools: dict[str, DeclaredPool] = field(factory=dict)  # by their names in `uses`, which lack `SHARED_PREFIX`

@@ -38,6 +38,7 @@ def build_plan(flows: list[FlowDecl]) -> Plan:
         labels=root.labels,
         hooks=tuple(_node(root, hook, numbers) for _, hook in sorted(root.hooks.items())),
         hosts=root.host_sharing,
+        hold_alias=root.hold_alias,
     )
 
 

@@ -427,6 +427,7 @@ class InboxItem:
             release. Both continue by themselves when a suitable worker connects.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
             An `exception` has parked a flow with `on_error="park"`.
+            A `failed_alias` is a failed run that blocks its alias, and `unread` lists messages that no run has read.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.
         by: The users and roles that may respond.

@@ -101,7 +101,10 @@ def _describe(call: StepCall, services: Services) -> tuple[bytes, dict[str, Any]
 def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:
     """Report the end of the function, with the last fields that it has published and its last replies."""
     sent = loop.outbox.up_to(loop.outbox.limit(loop.position))
-    activation = replace(header, published=sent.published, replies=sent.replies, set_aside=sent.set_aside)
+    cancels = tuple(sorted(loop.calls.unrecorded_cancels.items()))
+    activation = replace(
+        header, cancels=cancels, published=sent.published, replies=sent.replies, set_aside=sent.set_aside
+    )
     if ending.status == "failed":
         return Report("failed", replace(activation, failed_at=position_of(ending.error)), error=ending.error)
     if ending.status == "restarted":

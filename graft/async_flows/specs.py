@@ -63,6 +63,8 @@ class PeerCall(NamedTuple):
     name: str = ""
     # The type of a reply or of the state.
     returns: Any = Any
+    # See `graft.arun`.
+    cancel_with_parent: bool | None = None
 
     def identity(self) -> str:
         """Return its part of `StepSpec.identity`. Only a start depends on the flow, and only on its name."""

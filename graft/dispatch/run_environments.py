@@ -45,7 +45,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import scheduled_run_id
 from graft.service.anomalies import unassessed_runs
-from graft.statuses import FINAL, INTERRUPTED
+from graft.statuses import FINAL, INTERRUPTED, RETRIED_WITH
 from graft.usercode.environments.flow_base import base_directory
 from graft.worker import Assignment, HostedWorker, Outcome
 from graft.worker.hosts.caller import CallerEnvironment
@@ -100,14 +100,17 @@ class RunEnvironments(Stage, MemberObserver):
             if root in self._orphans and (run.caller or self.own is None):
                 self._interrupt(run)
 
-        for run_id in self._unassessed():
+        for run_id in self._finished_in_use():
             if not (self._belongs_to_app(run_id) or self._has_server_environment(run_id)):
                 self._orphans.add(run_id)
                 self._adopt_if_unchanged(run_id, [] if self.own is None else [self.own])
 
-    def _unassessed(self) -> set[str]:
-        """Return the finished runs that still need their environment, for an `anomaly` hook."""
-        return {run.id for run in self._host.view.heads_of(unassessed_runs(self._host)) if run.status in FINAL}
+    def _finished_in_use(self) -> set[str]:
+        """Return the finished runs that still need their environment, for a hook or a successor."""
+        passing = {held.run_id for held in self._host.engine.state.alias_holds.values() if held.is_passing}
+        return passing | {
+            run.id for run in self._host.view.heads_of(unassessed_runs(self._host)) if run.status in FINAL
+        }
 
     def _belongs_to_app(self, run_id: str) -> bool:
         run = self._host.view.run_by_id(run_id)
@@ -136,6 +139,7 @@ class RunEnvironments(Stage, MemberObserver):
 
     def run_changed(self, batch: Happened) -> None:
         self._inherit_new()
+        self._inherit_if_retried(batch.run)
 
     def state_replaced(self) -> None:
         self._next_run = self._host.engine.state.meta.next_run
@@ -148,6 +152,14 @@ class RunEnvironments(Stage, MemberObserver):
         for number in numbers:
             run = state.runs.get(number) or self._host.view.run(number)
             if run is not None and run.starter:
+                self._inherit(run)
+
+    def _inherit_if_retried(self, number: int) -> None:
+        """Give a child that its parent has retried the environment in which that was retried."""
+        run = self._host.engine.state.runs.get(number)
+        if run is not None and run.has_starter_code and run.reason.startswith(RETRIED_WITH):
+            environment = self.caller_of(run.starter)
+            if environment is not None and environment is not self.caller_of(run.id):
                 self._inherit(run)
 
     def _inherit(self, run: Run) -> None:
@@ -322,7 +334,7 @@ class RunEnvironments(Stage, MemberObserver):
     def _sweep(self) -> None:
         self._inherit_new()
         runs = list(self._host.engine.state.live_runs())
-        live = {root_run_id(run.id) for run in runs} | self._requests.keys() | self._unassessed()
+        live = {root_run_id(run.id) for run in runs} | self._requests.keys() | self._finished_in_use()
         if not self.is_standalone:  # a member has joined, and would run steps in its own environment
             for run in runs:
                 if root_run_id(run.id) in self._bindings:
@@ -350,6 +362,7 @@ class RunEnvironments(Stage, MemberObserver):
         if assignment.app is not None:
             return None
         self._inherit_new()
+        self._inherit_if_retried(assignment.key[0])
         root = root_run_id(assignment.run_id)
         if root in self._orphans and assignment.trial_base is not None:
             return None  # A replay check does not continue the run, so this process's environment will do.

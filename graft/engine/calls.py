@@ -87,6 +87,8 @@ MAX_REASON: Final = 200
 """The most characters in the reason of a function's step."""
 PARKING_RULES: Final = 11
 """The rules from which an exception can park a run, and a parked function records that its cleanup was skipped."""
+LAST_CANCEL_RULES: Final = 11
+"""The rules from which a wait returns its signal even if the function cancels it in its last activation."""
 SET_ASIDE_RULES: Final = 11
 """The rules from which the signals that a function sets aside are recorded as discarded."""
 
@@ -192,6 +194,10 @@ def settle(s: State, item: tuple[Step, AttemptSettled]) -> None:
     if activation.set_aside and s.meta.rules >= SET_ASIDE_RULES:
         _record_set_aside(s, scope, activation)
     _record_interaction(s, s.run_of(scope), activation)
+    if command.status != SUSPENDED and activation.cancels and s.meta.rules >= LAST_CANCEL_RULES:
+        answered = {receipt.ordinal for receipt in history.receipts}
+        _cancel_calls(s, scope, [cancel for cancel in activation.cancels if cancel[0] in answered])
+        answers.offer_soon(s, s.run_of(scope))
     if command.status == SUSPENDED:
         _suspend(s, scope, step, activation)
     elif command.status == "succeeded":

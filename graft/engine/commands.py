@@ -192,6 +192,14 @@ class PeerStart(NamedTuple):
     max_descendants: int
 
 
+class PeerRetry(NamedTuple):
+    """The retry of the failed run that a `CallPeer` awaits. See `RetryRun` for the fields."""
+
+    generation: int
+    note: str
+    undo_inputs: bytes
+
+
 class CallPeer(Command):
     """Act on another run for a `ready` step, and advance that step (`graft.engine.operations.peers`).
 
@@ -199,6 +207,7 @@ class CallPeer(Command):
     Otherwise the command performs its `start`, its `message` or the cancellation with the reason `cancel`, if any. Then
     the step succeeds with `value`, or without one waits for `Peer.topic`. `seen` is the leader's version of that topic.
     With `follows_alias`, a message whose signal is closed waits for the peer to end or to reopen it.
+    With `retry`, it only reopens the peer, and the leader is asked again.
     """
 
     tag = 104
@@ -216,6 +225,39 @@ class CallPeer(Command):
     value: bytes | None = None
     error: ErrorRecord | None = None
     follows_alias: bool = False
+    retry: Annotated[PeerRetry | None, Since(14)] = None
+
+
+class PassMessages(Command):
+    """Start the next run of an alias with the unread messages of a finished one (`graft.engine.operations.handover`).
+
+    For the fields of the new run, see `StartRun`. With a `problem`, none is started, and the messages stay unread.
+    """
+
+    tag = 110
+    since_version = 14
+    run: int
+    generation: int
+    run_id: str = ""
+    plan: str = ""
+    params: bytes = b"{}"
+    base: str = ""
+    key: str = ""
+    problem: str = ""
+
+
+class GrantRetries(Command):
+    """Let the next generation of a finished run retry these children when it awaits them. Idempotent.
+
+    `children` holds `(number, generation)` pairs, and `note` the user and their note.
+    """
+
+    tag = 111
+    since_version = 14
+    run: int
+    generation: int
+    children: tuple[tuple[int, int], ...]
+    note: str = ""
 
 
 class Decided(Command):
@@ -498,6 +540,7 @@ class AnswerWait(Command):
     value: bytes | None = None
     generation: int = 0
     note: str = ""  # user and note
+    follows_alias: Annotated[bool, Since(14)] = False  # it came with a start by alias
 
 
 # Members and the cluster

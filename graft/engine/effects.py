@@ -43,6 +43,7 @@ class Decide(msgspec.Struct, frozen=True):
     """Evaluate the expressions of a step, or of a scope (ordinal NONE). The response is `Decided`.
 
     `level` counts the enclosing `Node.layers`, whose expressions are already evaluated.
+    With the scope NONE, it asks for the start of a finished run's successor, and the response is `PassMessages`.
     """
 
     key: StepKey

@@ -58,9 +58,11 @@ from graft.engine.commands import (
     ForgetJobs,
     ForgetMember,
     ForgetResults,
+    GrantRetries,
     JobReport,
     MemberDown,
     MoveRun,
+    PassMessages,
     PauseRun,
     PauseSchedule,
     RecordLateResult,
@@ -102,7 +104,9 @@ from graft.engine.operations import (
     answers,
     dismissal,
     expiry,
+    handover,
     interaction,
+    joint_retries,
     key_choice,
     parking,
     pause,
@@ -266,7 +270,10 @@ class Engine:
         if s.meta.rules >= 10:
             key_choice.require(s, run)
         if (first := command.first_signal) is not None:
-            answers.accept(s, run, AnswerWait(run.no, first.id, NONE, NONE, first.signal, first.value, 0, first.note))
+            message = AnswerWait(
+                run.no, first.id, NONE, NONE, first.signal, first.value, 0, first.note, bool(run.alias)
+            )
+            answers.accept(s, run, message)
         if command.decided:
             scopes.run_agenda(s)
             self._apply_decisions(run, command.decided)
@@ -443,7 +450,12 @@ class Engine:
         return answers.accept(s, run, command)
 
     def _call_peer(self, command: CallPeer) -> str | None:
-        return peers.apply(self.state, command, peers.Handlers(self._start, self._answer, self._cancel))
+        return peers.apply(self.state, command, peers.Handlers(self._start, self._answer, self._cancel, self._retry))
+
+    def _pass_messages(self, command: PassMessages) -> str | None:
+        rows = self._rows
+        self._rows = ()
+        return handover.pass_messages(self.state, command, rows, self._start)
 
     def _set_schedules(self, command: SetSchedules) -> str | None:
         s = self.state
@@ -515,6 +527,13 @@ class Engine:
         """Record which run has an id, or 0 if the id is free."""
         self.state.known_ids[key] = run_no
 
+    def load_recipient(self, run_no: int, data: bytes | None) -> None:
+        """Load the record of a run that has accepted a message, until the next drain."""
+        s = self.state
+        if data is not None and run_no not in s.runs and run_no not in s.removed:
+            s.load([("runs", data)])
+            s.dirty[s.runs[run_no]] = None
+
     def load_plan(self, graph: PlanGraph) -> None:
         self.state.plans[graph.hash] = graph
 
@@ -558,6 +577,7 @@ class Engine:
         for _, scope in sorted(s.scopes.items()):
             if scope.status == "concluding":
                 effects.append(scopes.decide_outputs(s, scope))
+        effects += handover.outstanding(s)
         return effects
 
     def undecided(self) -> Iterator[Decide]:
@@ -571,6 +591,7 @@ class Engine:
             scope = s.scopes.get(scope_key)
             if scope is not None and scope.status == "concluding":
                 yield scopes.decide_outputs(s, scope)
+        yield from handover.outstanding(s)
 
     # Queries
 
@@ -756,6 +777,8 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RegisterPlan: _single_section(Engine._register_plan),
     StartRun: _single_section(Engine._start),
     CallPeer: _single_section(Engine._call_peer),
+    PassMessages: _single_section(Engine._pass_messages),
+    GrantRetries: _on_state(joint_retries.grant),
     Decided: _single_section(Engine._decided),
     AttemptSettled: _single_section(Engine._settle),
     SucceedAttempts: _successes,

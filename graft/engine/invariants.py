@@ -336,6 +336,11 @@ def peers_are_indexed(s: State) -> None:
     live = s.live_runs()
     named = [(run.alias, run.no) for run in live if run.alias]
     assert sorted(s.aliases.items()) == sorted(named), "index of aliases"
+    assert s.aliases.keys().isdisjoint(s.alias_holds), "an unfinished run has an alias that a finished one holds"
+    for run in s.runs.values():
+        held = s.alias_holds.get(run.alias)
+        is_passing = held is not None and held.run == run.no and held.is_passing
+        assert is_passing == bool(run.passing), f"the messages that {run} passes on do not match {held}"
     descendants = {(origin, no) for origin, runs in s.descendants.items() for no in runs}
     assert descendants == {(run.origin, run.no) for run in live if run.origin}, "index of descendants"
     calls = {(no, topic, key) for no, topics in s.peer_calls.items() for topic, keys in topics.items() for key in keys}

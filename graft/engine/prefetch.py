@@ -19,6 +19,8 @@ from graft.engine.commands import (
     FireSchedule,
     FireTrigger,
     ForgetResults,
+    GrantRetries,
+    PassMessages,
     RecordLateResult,
     RegisterRelease,
     ReleaseClaims,
@@ -34,7 +36,7 @@ from graft.engine.commands import (
     UpgradeRun,
 )
 from graft.engine.operations import answers, peers
-from graft.engine.records import anomaly_key, id_key
+from graft.engine.records import alias_message_key, anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, triggers
 from graft.engine.state import State
 from graft.engine.steps import DOUBT_RULES
@@ -47,7 +49,8 @@ class Want(msgspec.Struct, frozen=True):
 
     The kinds and their keys are `id` (a key of the `keys` table), `plan` (a hash), `run` (a number; all its records),
     `record` (only the `Run`), `rows` (a removed run and a row limit) and `results` (cache keys). For the last three,
-    the driver must first drain the engine.
+    the driver must first drain the engine. `recipient` is an `id` together with the `Run` that it names, and `messages`
+    are the rows of the messages that a loaded run is passing on.
     """
 
     what: str
@@ -60,6 +63,18 @@ def _parks_run(command: AttemptSettled) -> bool:
     if outcome.status != "failed" or outcome.adds is None:
         return False
     return decode_activation(outcome.adds).parking is not None
+
+
+def _live_alias(s: State, no: int) -> str:
+    run = s.runs.get(no)
+    return "" if run is None or run.status in FINAL else run.alias
+
+
+def _recipients(s: State, keys: list[bytes]) -> list[Want]:
+    """Return the loads that show what has become of the messages with these keys."""
+    if s.meta.rules < aliases.HOLD_RULES:
+        return [Want("id", key) for key in keys if key not in s.known_ids]
+    return [Want("recipient", key) for key in keys]
 
 
 def required_loads(s: State, command: Command) -> list[Want]:
@@ -79,13 +94,19 @@ def required_loads(s: State, command: Command) -> list[Want]:
             return required_loads(s, peers.start_command(peer, command))
         case CallPeer(peer=peer, message=message) if peer is not None and message is not None:
             return required_loads(s, peers.answer_command(peer, command))
+        case CallPeer(peer=peer, retry=retry) if peer is not None and retry is not None:
+            return required_loads(s, peers.retry_command(peer, command))
+        case PassMessages(run=run, run_id=run_id, plan=plan):
+            loads.append(Want("record", run))  # first, since its drain may evict the plan and the id
+            if not command.problem:
+                loads += [Want("messages", run), Want("id", id_key(run_id)), Want("plan", plan)]
         case StartRun() | FireSchedule():
             if command.run_id and id_key(command.run_id) not in s.known_ids:
                 loads.append(Want("id", id_key(command.run_id)))
             if command.plan not in s.plans:
                 loads.append(Want("plan", command.plan))
             if isinstance(command, StartRun):
-                loads += [Want("id", key) for key in aliases.keys_of(command) if key not in s.known_ids]
+                loads += _recipients(s, aliases.keys_of(command))
         case FireTrigger(plan=plan):
             loads += [Want("id", key) for key in triggers.keys_of(command) if key not in s.known_ids]
             loads += [Want("plan", plan)] if plan not in s.plans else []
@@ -106,6 +127,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
             loads.append(Want("results", tuple(key for key, _ in results)))
         case AnswerWait():
             loads += [Want("id", key) for key in answers.keys_of(command) if key not in s.known_ids]
+            if command.signal and (alias := _live_alias(s, command.run)):
+                loads += _recipients(s, [alias_message_key(alias, command.id)])
         case AddLogChunks(chunks=chunks):
             loads += [Want("id", key) for run_id, _, _ in chunks if (key := id_key(run_id)) not in s.known_ids]
         case ReleaseClaims(claims=claims):
@@ -118,7 +141,7 @@ def required_loads(s: State, command: Command) -> list[Want]:
             step = s.steps.get((run, no, ordinal))
             if s.meta.rules >= DOUBT_RULES and (step is None or step.status in FINAL):
                 loads.append(Want("run", run))
-        case DismissRun(run=run):
+        case DismissRun(run=run) | GrantRetries(run=run):
             loads.append(Want("record", run))
         case RemoveRuns(runs=runs):
             loads += [Want("record", run) for run, _ in runs]

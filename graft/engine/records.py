@@ -24,7 +24,7 @@ from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.plan.calls import Parking
-from graft.statuses import ANSWERS, AWAITING, DEADLINE
+from graft.statuses import ANSWERS, AWAITING, DEADLINE, FINAL
 
 VERSION: Final = 1  # of the encoding
 
@@ -54,6 +54,7 @@ PUBLISHED: Final = 17  # a field of the published state, by the digest of its na
 CHUNKS: Final = 18  # a part of the stream, by the offset of its last item: see `series_key`
 CONVERTED: Final = 19  # the value that an async flow has converted a wait's message to, or an exception's classes
 ALIASED: Final = 20  # the `alias_message_key` of an answer, under its number: see `slot_key`
+RETRY_GRANT: Final = 27  # see `graft.engine.operations.joint_retries`, by the child's number: see `slot_key`
 OLD_HISTORY: Final = 28  # what a restart left behind, by its number in the run: see `series_key`
 ANOMALY: Final = 29  # an anomaly that started a hook, by its id: see `anomaly_key`
 ARTIFACTS: Final = 30  # artifacts of a step's latest attempt, as a JSON list
@@ -237,6 +238,15 @@ class BufferedAnswer:
     why: str  # user and note
 
 
+class AliasMessage(NamedTuple):
+    """A message that came with a start by alias (`graft.engine.operations.handover`)."""
+
+    # The `BufferedAnswer.number`.
+    number: int
+    # The start of its id, for display.
+    label: str
+
+
 class KeyChoice(NamedTuple):
     """The idempotency keys with which a run acts on further messages (`graft.engine.operations.key_choice`)."""
 
@@ -342,6 +352,18 @@ class Run(Record):
     contested_signal: str = ""  # the first signal that several of its flows have waited for at once
     dismissed: str = ""  # the user and the note, if the failure of this generation was dismissed
     notices: tuple[Notice, ...] = ()
+    # True if it has an alias and has requests, but has answered none. For a run of earlier rules, that is unknown.
+    awaits_first_reply: bool = False
+    # The messages that came with a start by alias and may be unread, and whether it has read any others of that kind.
+    alias_messages: tuple[AliasMessage, ...] = ()
+    has_read_alias_message: bool = False
+    # The unread ones that are about to pass to the next run. They are no longer among `buffered_answers`.
+    passing: tuple[BufferedAnswer, ...] = ()
+
+    def has_left_unread(self, id: str) -> bool:
+        """Return whether the run has finished without reading or passing on the message with this id."""
+        number = digest(id.encode())
+        return self.status in FINAL and any(answer.number == number for answer in self.buffered_answers)
 
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
@@ -366,6 +388,21 @@ class Run(Record):
     @property
     def keys_held(self) -> tuple[str, ...]:
         return self.keys[: self.keys.index(self.waits_for)] if self.status == "queued" else self.keys
+
+
+class AliasHold(NamedRecord):
+    """An alias that a finished run still holds, so that no other can take it (`graft.engine.registries.aliases`).
+
+    Invariant: the run exists, and no unfinished run has the alias.
+    """
+
+    type_tag = "alias"
+
+    run: int = 0
+    run_id: str = ""
+    generation: int = 0
+    # True if the run has messages to pass on, and False if it has failed.
+    is_passing: bool = False
 
 
 def close_pause(pauses: tuple[tuple[int, int], ...], clock: int) -> tuple[tuple[int, int], ...]:

@@ -67,7 +67,7 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
-from graft.engine.operations import answers, interaction, peer_waits, releases
+from graft.engine.operations import answers, handover, interaction, peer_waits, releases
 from graft.engine.records import (
     ITEMS,
     NONE,
@@ -81,7 +81,7 @@ from graft.engine.records import (
     run_key,
     unassessed_key,
 )
-from graft.engine.registries import triggers
+from graft.engine.registries import aliases, triggers
 from graft.engine.retries import find_catch
 from graft.engine.scheduler import concurrency, fairness, ranking, shared_pools
 from graft.engine.scheduler.concurrency_keys import run_owner
@@ -660,6 +660,8 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     s.write("live", run_key(run.no), None)
     s.known_ids[id_key(run.id)] = run.no
     s.effects.append(RunEnded(run.no, run.id, run.status))
+    aliases.hold_if_failed(s, run)
+    handover.run_finished(s, run)
     peer_waits.wake(s, run)
     triggers.run_finished(s, run)
     if ANOMALY_EVENT in s.plans[run.plan].hooks:

@@ -26,6 +26,7 @@ from graft.engine.records import (
     DROPPED,
     NONE,
     UNDO,
+    AliasHold,
     App,
     AuditChain,
     Completion,
@@ -181,6 +182,7 @@ class State:
         self.jobs = self._add_table(JobRecord)  # by job key
         self.audit_chains = self._add_table(AuditChain)
         self.quotas = self._add_table(Quota)  # by namespace
+        self.alias_holds = self._add_table(AliasHold)
         self.apps = self._add_table(App)
         self.releases = self._add_table(Release)
         self.hash = 0
@@ -524,6 +526,12 @@ class State:
         self.write("keys", key, run_key(number))
         self._ids_before.append((key, self.known_ids.get(key)))
         self.known_ids[key] = number
+
+    def release_id(self, key: bytes) -> None:
+        """Mark an id as unused."""
+        self.write("keys", key, None)
+        self._ids_before.append((key, self.known_ids.get(key)))
+        self.known_ids[key] = 0
 
     def write_value(self, run: int, scope: int, ordinal: int, slot: int, value: bytes) -> int:
         """Store a value and return the digest for its owning record."""

@@ -303,6 +303,7 @@ class PeerAction(Action):
     base: str = ""
     retention: tuple[int, int] | None = None
     signal: str = ""  # the signal of its own run that it closes
+    cancel_with_parent: bool | None = None  # see `graft.arun`
 
     @property
     def starts(self) -> bool:

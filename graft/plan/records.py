@@ -272,6 +272,7 @@ class Plan:
     executor: str = ""  # from `--executor`; already applied to the nodes, and inherited by added nodes and upgrades
     namespace: str = DEFAULT_NAMESPACE  # set by the service, so each namespace stores the plan under another hash
     hosts: Literal["private", "shared"] = "private"  # whether bundled runs of one version share host processes
+    hold_alias: bool = True  # whether a run that fails after answering a request keeps others from taking its alias
 
     @property
     def stored_name(self) -> str:

@@ -63,6 +63,10 @@ class _Options(_Placement, total=False):
     alias: str | None
 
 
+class _ChildOptions(_Options, total=False):
+    cancel_with_parent: bool | None
+
+
 @overload
 def run(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> R: ...
 @overload
@@ -99,7 +103,7 @@ def run(
         RunFailed: If the run failed, timed out or was cancelled.
         RunBlocked: If it needs an operator to resolve or retry a step.
         RunConflict: If `id` belongs to a run with a different flow or different params, or `alias` to an
-            unfinished one.
+            unfinished one. Also if the last run with `alias` has failed after answering a request.
         InvalidFlow: If the flow does not compile.
         InvalidParams: If `params` does not match the flow.
 
@@ -113,9 +117,9 @@ def run(
 
 
 @overload
-async def arun(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_Options]) -> R: ...
+async def arun(flow: AsyncFlow[..., R], params: Params = None, **options: Unpack[_ChildOptions]) -> R: ...
 @overload
-async def arun(flow: Flow, params: Params = None, **options: Unpack[_Options]) -> Any: ...
+async def arun(flow: Flow, params: Params = None, **options: Unpack[_ChildOptions]) -> Any: ...
 @step_in_flows
 async def arun(
     flow: Flow,
@@ -127,11 +131,16 @@ async def arun(
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
+    cancel_with_parent: bool | None = None,
 ) -> Any:
     """Run a flow like `run`, under asyncio or Trio, or in an async flow.
 
-    Cancelling the call cancels the run, unless it has an `id` or an `alias`.
+    Cancelling the call cancels the run, unless it has an `id` or an `alias`. In an async flow, `cancel_with_parent`
+    decides that instead, if it is given. A run that the call has found, and not started, is never cancelled.
     """
+    if cancel_with_parent is not None:
+        hint = "use `graft.astart`, and cancel the run through its handle"
+        raise UsageError("only an async flow can pass `cancel_with_parent`", hint=hint)
     return await _run(
         EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
     )

@@ -7,7 +7,6 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
@@ -193,12 +192,16 @@ class StateReader(ABC):
                 await self._wait_until(run_id, STATE_TOPIC, is_ready, REACTION_POLL_SECONDS)
 
     async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
-        run_id = self._local(self._stored_run(run_id, REQUEST_PREFIX + id))
-        read = partial(self._history.interaction.reply, self._stored_run(run_id), id)
-        await self._wait_for(
-            run_id, request_number(REQUEST_PREFIX + id), lambda: read().status != "pending", wait_seconds
-        )
-        return read()
+        interaction = self._history.interaction
+        addressed = interaction.run(self._stored_run(run_id, REQUEST_PREFIX + id))
+        run = interaction.recipient(addressed, id)
+
+        def has_news() -> bool:
+            # The poll also ends if the request has passed to another run, so that the next one waits there.
+            return interaction.recipient(run, id).no != run.no or interaction.reply(run.id, id).status != "pending"
+
+        await self._wait_for(self._local(run.id), request_number(REQUEST_PREFIX + id), has_news, wait_seconds)
+        return interaction.reply(run.id, id)
 
     async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
         run_id = self._local(self._stored_run(run_id))

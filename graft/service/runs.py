@@ -27,6 +27,7 @@ from graft.engine.commands import (
     ClearRun,
     DismissRun,
     ForgetResults,
+    GrantRetries,
     MoveRun,
     PauseRun,
     RejectMessage,
@@ -214,10 +215,6 @@ class Runs(RunReader):
         """
         return await self._starts.start(start, hash, backfill, by, start.params if named is None else named)
 
-    async def _deliver(self, run_id: str, message: Message, by: str) -> None:
-        send = self.request if message.is_request else self.signal
-        await send(run_id, message.name, message.data, message.id, by=by)
-
     async def watch(
         self, run_id: str, after: int = 0, *, gather_seconds: float = 0.0, brief: bool = False
     ) -> AsyncGenerator[EventView, None]:
@@ -359,8 +356,9 @@ class Runs(RunReader):
         if run.status in FINAL:
             await check_reused_results(self, run_id, self._values.plan(run.no).blocks[0], [path] if path else [])
         if not force:
-            self._check_cleanup(run, path)
             check_parked_retry(host.engine.state, self._paths, run, key)
+        grants = await self._check_reopening(run, path, by, roles, force=force)
+        await self._grant_retries(grants, format_attribution(by, reason))
         description = f"retried {format_attribution(by, reason)}" if self._supports_attribution() else ""
         command = RetryRun(run.no, key[1], key[2], run.generation, description, **host.stamp())
         if run.status in FINAL:
@@ -368,11 +366,16 @@ class Runs(RunReader):
         rejection = (await host.submitter.request(command)).refused
         self._raise_if_rejected(rejection, run, self._run(run_id).generation > run.generation)
 
-    def _check_cleanup(self, run: Run, path: str | None) -> None:
-        from graft.service.queries.inspection.retries import check_cleanup
-        from graft.service.queries.inspection.states import RunState
+    async def _check_reopening(
+        self, run: Run, path: str | None, by: str, roles: frozenset[str] | None, *, force: bool
+    ) -> list[GrantRetries]:
+        from graft.service.reopening import check_reopening  # lazy: `graft run` does not need it
 
-        check_cleanup(RunState(self._view, self._values, run), path or "")
+        return await check_reopening(self._host, run, path or "", by, roles, force=force)
+
+    async def _grant_retries(self, grants: Iterable[GrantRetries], attribution: str) -> None:
+        for grant in grants:
+            await self._host.submitter.request(replace(grant, note=attribution, **self._host.stamp()))
 
     def _undo_inputs(self, run: Run) -> bytes:
         is_supported = self._host.driver.version >= SAFE_REUSE_SINCE
@@ -415,11 +418,11 @@ class Runs(RunReader):
         if any(map(is_async, self._values.plan(run.no).plan.blocks)):
             check_async_approvals(called_plans(self._values, self._view.scopes_of(run.no)), by, roles)
             await check_replay(self._host, run, new_plan, command)
-        if not force:
-            self._check_cleanup(run, path)
+        grants = await self._check_reopening(run, path, by, roles, force=force)
         if is_dry_run:
             raise RunConflict(DRY_RUN_PASSED, code=ErrorCode.DRY_RUN_PASSED)
         await self._plans.register(new_plan, None)
+        await self._grant_retries(grants, attribution)
         while True:
             command = replace(command, undo_inputs=self._undo_inputs(run), **self._host.stamp())
             applied = await self._plans.submit_with_plan(new_plan, command, None)
@@ -552,11 +555,7 @@ class Runs(RunReader):
 
         Raises UsageError if the signal has the wrong type, or has been discarded.
         """
-        run = self._run(run_id)
-        id = id or secrets.token_hex(8)
-        if not has_answer(self._view, run, id):
-            await self._send(run, name, data, id, by, is_request=False)
-        await self._check_not_discarded(run, id)
+        await self._deliver(run_id, Message(name=name, data=data, id=id or secrets.token_hex(8)), by)
 
     async def _check_not_discarded(self, run: Run, id: str) -> None:
         """Give a flow that has received a signal a limited time to validate it. Raises UsageError."""
@@ -571,15 +570,27 @@ class Runs(RunReader):
 
     async def request(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
         """Send a request, whose reply `interaction.reply` returns. Raises RunConflict if `id` had other data."""
-        run, id = self.interaction.run(run_id), id or secrets.token_hex(8)
-        if not has_answer(self._view, run, answer_id := request_id(id)):
-            await self._send(run, name, data, answer_id, by, is_request=True)
-        self.interaction.check_is_repeat(run, id, name, encode_payload(data))  # another may have been faster
+        await self._deliver(run_id, Message(name=name, data=data, id=id or secrets.token_hex(8), is_request=True), by)
 
-    async def _send(self, run: Run, name: str, data: Any, id: str, by: str, *, is_request: bool) -> None:
-        name = signal_name(self._values.plan(run.no).plan, name, data, is_request=is_request)
+    async def _deliver(self, run_id: str, message: Message, by: str, *, follows_alias: bool = False) -> None:
+        run = self.interaction.run(run_id)
+        if not message.is_request:
+            if not has_answer(self._view, run, message.id):
+                await self._send(run, message, message.id, by, follows_alias=follows_alias)
+            await self._check_not_discarded(run, message.id)
+            return
+        if run.status in FINAL and not follows_alias:
+            run = self.interaction.recipient(run, message.id)
+        if not has_answer(self._view, run, answer_id := request_id(message.id)):
+            await self._send(run, message, answer_id, by, follows_alias=follows_alias)
+        # Another sender of this id may have been faster.
+        self.interaction.check_is_repeat(run, message.id, message.name, encode_payload(message.data))
+
+    async def _send(self, run: Run, message: Message, id: str, by: str, *, follows_alias: bool) -> None:
+        name = signal_name(self._values.plan(run.no).plan, message.name, message.data, is_request=message.is_request)
         listener = self._host.engine.state.listeners.peek(run.no, name)
-        await self._answer(run, self._answers.signal(run, name, data, listener), id, f"sent {format_attribution(by)}")
+        answer = self._answers.signal(run, name, message.data, listener)
+        await self._answer(run, answer, id, f"sent {format_attribution(by)}", follows_alias=follows_alias)
 
     def check_signal(self, run_id: str, path: str, data: Any) -> None:
         """Raise the error for which `answer_signal` would reject a signal without proposing it."""
@@ -595,7 +606,9 @@ class Runs(RunReader):
         await self._answer(run, answer, answer.id, f"sent {format_attribution(by)}")
         await self._check_not_discarded(run, answer.id)
 
-    async def _answer(self, run: Run, answer: WaitAnswer, id: str, description: str) -> None:
+    async def _answer(
+        self, run: Run, answer: WaitAnswer, id: str, description: str, *, follows_alias: bool = False
+    ) -> None:
         host = self._host
         check_size(answer.signal, answer.value or b"", host.max_result_bytes)
         _, scope, ordinal = answer.step
@@ -609,6 +622,7 @@ class Runs(RunReader):
             answer.value,
             generation,
             description,
+            follows_alias and host.driver.version >= AnswerWait.field_versions["follows_alias"],
             **host.stamp(),
         )
         step = waiting_step(host.engine.state, command)

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import itertools
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from typing import Any
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Protocol
 
 import msgspec
 import trio
@@ -48,8 +48,11 @@ from graft.service.audit.context import START_RECORDER
 from graft.service.plan_registry import PlanRegistry
 from graft.statuses import FINAL
 
-Deliver = Callable[[str, Message, str], Awaitable[None]]
-"""A function of a run's id, a message and its sender, which delivers the message to that existing run."""
+
+class Deliver(Protocol):
+    """A function that delivers a message to an existing run. For `follows_alias`, see `AnswerWait`."""
+
+    async def __call__(self, run_id: str, message: Message, by: str, *, follows_alias: bool = False) -> None: ...
 
 
 def _id_suffixes() -> Iterator[int]:
@@ -99,7 +102,11 @@ class StartOperations:
         if applied.refused is None:
             for observer in host.observers:
                 observer.run_started(command.run_id)
-        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED):
+        elif applied.refused.endswith(aliases.FAILED):
+            holder = host.view.run(applied.result)
+            advice = None if holder is None else aliases.failure_hint(holder.id)
+            raise RunConflict(applied.refused, hint=advice, code=ErrorCode.ALIAS_FAILED)
+        elif applied.refused not in (EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING):
             hint = None
             if start.plan.root.concurrency is not None:
                 hint = "`graft resources` shows which runs hold the key"
@@ -197,6 +204,9 @@ class StartOperations:
                 command, applied = await self._submit(start, hash, by)
                 if applied.refused is None:
                     return command.run_id
+                if applied.refused == aliases.PASSING:
+                    await self._wait_for_successor(applied.result)
+                    continue
                 run = self._host.view.run(applied.result)
                 if run is None:
                     continue  # It has been removed since.
@@ -206,6 +216,11 @@ class StartOperations:
                     return run.id  # An earlier try of this start has created it.
             if start.message is None or await self._try_to_deliver(run, start.message, by, deadline):
                 return run.id
+
+    async def _wait_for_successor(self, no: int) -> None:
+        """Wait until a finished run has passed on its unread messages, which precede any new one."""
+        while (run := self._host.view.run(no)) is not None and run.passing:
+            await self._host.watchers.wait_announced(no, REOPEN_TOPIC)
 
     def _known_recipient(self, start: Start, named: Collection[str]) -> Run | None:
         """Return the unfinished run for a start's message, if this member knows it. That saves a log entry."""
@@ -237,7 +252,7 @@ class StartOperations:
         """
         if self._has_message(run, message) or not self._is_closed(run, message):
             try:
-                await self._deliver(run.id, message, by)
+                await self._deliver(run.id, message, by, follows_alias=True)
             except UnknownRun:
                 return False
             except RunConflict as error:

@@ -187,10 +187,13 @@ def test_alias_has_one_unfinished_run_and_takes_each_message_once(runs):
     runs.reload()
     assert runs.start_aliased("b") == (aliases.TAKEN, 2)
     runs.signal("item", "m2", run=2)
+    assert runs.start_aliased("b", "m2") == (aliases.DELIVERED, 2)
     runs.settle((2, 0, 0), "failed")
     runs.reload()
-    assert runs.start_aliased("b", "m2") == (aliases.DELIVERED, 2)
-    assert runs.start_aliased("b", "m3") == (None, 3)
+    # The failed run has not read the message, so the next one takes it.
+    assert runs.start_aliased("b", "m2") == (None, 3)
+    runs.reload()
+    assert runs.start_aliased("c", "m2") == (aliases.DELIVERED, 3)
     assert "now belongs to run b" in runs.retry(2).refused
     runs.settle((3, 0, 0))
     assert runs.retry(2).refused is None
@@ -204,7 +207,7 @@ def test_removal_deletes_the_rows_of_an_alias(runs):
     for no in (2, 3):
         runs.start_aliased(f"run-{no}", f"m{no}")
         runs.settle((no, 0, 0))
-    for no, rows_left in ((2, 4), (3, 0)):
+    for no, rows_left in ((2, 5), (3, 0)):
         runs.apply(RemoveRuns(((no, 1),), **runs.stamp()))
         runs.apply(SweepRun(no, 100, **runs.stamp()))
         runs.drain()

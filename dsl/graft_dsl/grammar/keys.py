@@ -268,6 +268,9 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "hosts": KeySpec(
         OneOf(("private", "shared"), "private"), "whether bundled runs share processes and one read-only code directory"
     ),
+    "hold_alias": KeySpec(
+        Bool(), "whether a run that fails after answering a request blocks its alias (default: true)"
+    ),
     "operators": KeySpec(
         OneOf(("python",), "python"), "operators treat durations, bytes, paths and enums as in a Python flow"
     ),

@@ -115,7 +115,7 @@ class _FlowReader:
     def read_settings(self, document: Mapping[str, Any]) -> None:
         parsed = {
             key: self.values.read(TOP_LEVEL_KEYS[key].shape, document[key], (key,))
-            for key in ("name", "version", "doc", "labels", "timeout", "hosts", "retention", "operators")
+            for key in ("name", "version", "doc", "labels", "timeout", "hosts", "hold_alias", "retention", "operators")
             if key in document
         }
         valid = {key: value for key, value in parsed.items() if value is not INVALID}
@@ -134,6 +134,7 @@ class _FlowReader:
         self.flow.labels = tuple(sorted(valid.get("labels", {}).items()))
         self.flow.timeout_ms = valid.get("timeout")
         self.flow.hosts = valid.get("hosts")
+        self.flow.hold_alias = valid.get("hold_alias", True)
         self.flow.has_python_operators = "operators" in valid
         self.flow.retention = valid.get("retention", {})
 

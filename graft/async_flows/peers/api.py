@@ -51,10 +51,21 @@ def astart(flow: object, params: Params = None, *, id: object = None, alias: obj
     )
 
 
-def arun(flow: object, params: Params = None, *, id: object = None, alias: object = None, **options: Any) -> Any:
+def arun(
+    flow: object,
+    params: Params = None,
+    *,
+    id: object = None,
+    alias: object = None,
+    cancel_with_parent: object = None,
+    **options: Any,
+) -> Any:
     """Return the step that starts a run and waits for its result."""
     loop = calling_loop("graft.arun")
     target, arguments = _describe_start("run", flow, params, _address(id, alias), options)
+    if not isinstance(cancel_with_parent, bool | None):
+        raise TypeError(f"`cancel_with_parent` must be True or False, not {cancel_with_parent!r:.40}")
+    target = target._replace(cancel_with_parent=cancel_with_parent)
     return PeerStep(loop, "graft.arun", f"run_{target.name}", target, arguments)
 
 
@@ -175,6 +186,8 @@ def _describe_start(
 
 def _refuse_options(options: dict[str, Any]) -> None:
     for name, value in options.items():
+        if name == "cancel_with_parent":
+            raise TypeError("only `graft.arun` takes `cancel_with_parent`")
         if name not in _INSTEAD:
             raise TypeError(f"got an unexpected keyword argument {name!r}; a flow's params go in `params`")
         if value is not None:

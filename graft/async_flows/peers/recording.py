@@ -55,9 +55,16 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
         arguments[DERIVED_PREFIX + name] = value
         trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)
     if started is None:
-        return PeerAction(target.operation, _table(trees), flow=str(flow)), arguments
+        return PeerAction(
+            target.operation, _table(trees), flow=str(flow), cancel_with_parent=target.cancel_with_parent
+        ), arguments
     action = PeerAction(
-        target.operation, _table(trees), plan=started.encoded, base=started.base, retention=started.retention
+        target.operation,
+        _table(trees),
+        plan=started.encoded,
+        base=started.base,
+        retention=started.retention,
+        cancel_with_parent=target.cancel_with_parent,
     )
     return action, arguments
 

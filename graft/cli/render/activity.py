@@ -51,6 +51,8 @@ INBOX_KINDS = {
     "reassigned_key": "map items changed",
     "possible_effect": "may have taken effect",
     "not_undone": "not undone",
+    "failed_alias": "blocks its alias",
+    "unread": "unread messages",
     "more": "further notices",
 }
 

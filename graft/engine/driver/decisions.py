@@ -19,6 +19,7 @@ from graft.engine.driver.orders import ProposeCommand
 from graft.engine.driver.peer_calls import PeerCalls
 from graft.engine.driver.state.evaluation import Decider
 from graft.engine.driver.state.spilled_values import NeedsThread
+from graft.engine.driver.successors import Successors
 from graft.engine.records import NONE
 from graft.interfaces import Clock
 from graft.plan import Block, Node
@@ -40,8 +41,17 @@ class DecisionRequest(NamedTuple):
 class Decisions:
     """Pending decisions. In a cluster a proposal can be rejected and retried; a standalone log accepts them all."""
 
-    def __init__(self, engine: Engine, decider: Decider, peer_calls: PeerCalls, time: EngineTime, clock: Clock) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        decider: Decider,
+        peer_calls: PeerCalls,
+        successors: Successors,
+        time: EngineTime,
+        clock: Clock,
+    ) -> None:
         self._peer_calls = peer_calls
+        self._successors = successors
         self._engine, self._decider, self._time, self._clock = engine, decider, time, clock
         self._waiting: deque[Decide] = deque()
         self._backlog: Iterator[Decide] = iter(())  # left by earlier leaders
@@ -88,7 +98,9 @@ class Decisions:
         peer_calls: list[ProposeCommand] = []
         while (effect := self._next()) is not None:
             request = self._request(effect)
-            if request is None:
+            if effect.key[1] == NONE:
+                peer_calls += self._pass_messages(effect)
+            elif request is None:
                 pass
             elif request.node is not None and type(request.node.action) is PeerAction:
                 peer_calls += self._call_peer(effect, request.node.action)
@@ -118,6 +130,11 @@ class Decisions:
             self._retry_later([effect])
             return []
         return [self._retried_proposal(command, [effect])]
+
+    def _pass_messages(self, effect: Decide) -> list[ProposeCommand]:
+        """Return the proposal that starts the successor of a finished run, or none if that is obsolete."""
+        command = self._successors.command(effect.key[0])
+        return [] if command is None else [self._retried_proposal(command, [effect])]
 
     @property
     def has_large(self) -> bool:

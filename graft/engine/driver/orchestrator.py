@@ -55,6 +55,7 @@ from graft.engine.driver.state.evaluation import Decider
 from graft.engine.driver.state.loader import Loader
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.driver.successors import Successors
 from graft.engine.effects import Announced, PlansReleased, ReleaseReduced
 from graft.plan.apps import split_app_base
 from graft.raft.driver.overlay import Overlay
@@ -121,7 +122,8 @@ class Orchestrator:
         self.limits = ResultLimits(self.engine, max_result_bytes, has_blobs=environment.blobs is not None)
         self.decider = decider = Decider(self.values, self.paths, self.limits)
         self.peer_calls = PeerCalls(self.engine, self.view, self.values, decider, self.time, environment.flow_clock)
-        self.decisions = Decisions(self.engine, decider, self.peer_calls, self.time, environment.flow_clock)
+        successors = Successors(self.engine, self.view, self.values, self.time)
+        self.decisions = Decisions(self.engine, decider, self.peer_calls, successors, self.time, environment.flow_clock)
         self.scheduler = Scheduler(self.engine, self.view, self.values, self.time, environment.flow_clock)
         self.assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
         self.attempts = Attempts(environment, self.engine, self.assigner, self.time)

@@ -7,10 +7,7 @@ so a new leader simply prepares the command again.
 
 from __future__ import annotations
 
-import re
-from base64 import b32encode
 from functools import partial
-from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -19,22 +16,27 @@ from attrs import asdict, evolve
 from graft.api.interaction import REACTION_SECONDS
 from graft.api.validation import validate_params, validate_run_id
 from graft.engine import Decide, Engine
-from graft.engine.commands import CallPeer, FirstSignal, PeerStart
+from graft.engine.commands import CallPeer, FirstSignal, PeerRetry, PeerStart
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.state.answers import check_data, encode_payload, request_id, signal_name
 from graft.engine.driver.state.evaluation import Decider, concurrency_key
+from graft.engine.driver.state.failed_children import is_failed_child, may_continue, unused_grant
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
 from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.driver.state.reasons import plain_reason
 from graft.engine.driver.state.repeated_starts import has_params
+from graft.engine.driver.state.run_ids import derived_run_id, unique_text
 from graft.engine.driver.state.secret_params import redactor_of
 from graft.engine.driver.state.spilled_values import LoadingPrograms
+from graft.engine.driver.state.undo_inputs import UndoInputs
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import PlanGraph
+from graft.engine.operations import joint_retries
 from graft.engine.operations.interaction import request_number
 from graft.engine.operations.peers import NO_WAIT, embedded_graph
 from graft.engine.records import END_TOPIC, STATE_TOPIC, Peer, Run, answer_key, digest
+from graft.engine.registries import aliases
 from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.ids import StepKey
 from graft.interfaces import Clock
@@ -47,7 +49,7 @@ from graft.plan.peers import EXACT_PREFIX, MAX_DESCENDANTS, MAX_MESSAGE_BYTES, P
 from graft.plan.spilled import MARK, is_spilled, with_json_forms
 from graft.plan.tags import escape_input, escape_json, exported
 from graft.plan.validators import validated_params
-from graft.statuses import FINAL
+from graft.statuses import BAD, FINAL, RETRIED_WITH
 
 MAX_TEXT: Final = 2000  # characters in an error's title, or the reason of a cancellation
 
@@ -198,8 +200,7 @@ class _Call:
     def _unique_text(self) -> str:
         """Return 100 bits that identify the call in every replay, retry and restore."""
         key = self._calls.keys.for_peer_call(self._caller, self._values.paths.path(*self._key))
-        data = blake2b(f"{self._caller.started_wall} {key}".encode(), digest_size=15).digest()
-        return b32encode(data).decode().lower()[:20]
+        return unique_text(self._caller, key)
 
     def _check_has_no_secret(self, value: Any, subject: str, hint: str) -> None:
         hidden = self._lookup.secrets()
@@ -221,7 +222,7 @@ class _Call:
             raise UnknownRun(f"there is no run {unqualified(run_id)}", hint="see `graft runs`")
         return self._values.run(no)
 
-    def _start(self) -> CallPeer:
+    def _start(self) -> CallPeer | None:
         graph, base, is_embedded = self._flow()
         plan = graph.plan
         given = self._given_params(plan)
@@ -232,9 +233,11 @@ class _Call:
         params = validate_params(plan, given)
         alias = self._stored_name("alias")
         explicit_id = self._stored_name("id")
-        run_id = explicit_id or self._generated_id(plan)
+        run_id = explicit_id or derived_run_id(self._caller, plan, self._unique_text())
         message = self._message(plan)
 
+        if aliases.is_passing(self._calls.engine.state, alias):
+            return None
         existing = self._existing(run_id, alias, message)
         if existing is not None:
             peer = self._peer = Peer(existing.id, existing.no)
@@ -246,7 +249,9 @@ class _Call:
         key = concurrency_key(plan, run_id, params, self._calls.time.clock())
         stored = _encode(self._values.encrypt_params(run_id, plan.root, params))
         start = PeerStart(graph.hash, stored, base, key, alias, is_embedded, self._calls.max_descendants)
-        is_owned = self._action.operation == "run" and not (explicit_id or alias)
+        is_owned = self._action.cancel_with_parent
+        if is_owned is None:
+            is_owned = self._action.operation == "run" and not (explicit_id or alias)
         peer = Peer(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
         return self._new(peer=peer, start=start, message=message, value=self._immediate_result(peer), seen=self._seen)
 
@@ -292,16 +297,13 @@ class _Call:
                 exact[param.name] = value
         return exact
 
-    def _generated_id(self, plan: Plan) -> str:
-        name = re.sub(r"^[^A-Za-z0-9]+|[^A-Za-z0-9._-]", "", plan.name)[:150] or "run"
-        return qualify(namespace_of(self._caller.id), f"{name}-{self._unique_text()}")
-
     def _existing(self, run_id: str, alias: str, message: FirstSignal | None) -> Run | None:
         """Return the run that a start finds instead of creating one."""
         run = self._view.run_by_id(run_id)
         if run is None and alias:
             run = self._view.run_by_alias(alias, "" if message is None else message.id)
-            if run is not None and self._values.run(run.no).status in FINAL and not self._has_accepted(run, message):
+            is_finished = run is not None and self._values.run(run.no).status in FINAL
+            if run is not None and is_finished and not self._has_received(run, message):
                 return None
         return None if run is None else self._values.run(run.no)
 
@@ -315,8 +317,12 @@ class _Call:
             )
 
     def _check_unfinished(self, run: Run) -> None:
-        if run.status in FINAL:
-            raise RunConflict(f"run {unqualified(run.id)}: the run has ended")
+        if run.status not in FINAL:
+            return
+        hint = None
+        if run.status in BAD and run.id == self._caller.starter:
+            hint = f"`graft retry {unqualified(run.id)}` retries that run, and this one too if it awaits it"
+        raise RunConflict(f"run {unqualified(run.id)}: the run has ended", hint=hint)
 
     def _check_not_caller(self, run: Run) -> None:
         if run.no == self._caller.no:
@@ -347,7 +353,10 @@ class _Call:
             return False
         return self._view.get("keys", answer_key(run.no, digest(message.id.encode()))) is not None
 
-    def _send(self, peer: Peer, run: Run) -> CallPeer:
+    def _has_received(self, run: Run, message: FirstSignal | None) -> bool:
+        return message is not None and self._has_accepted(run, message) and not self._view.may_resend(run, message.id)
+
+    def _send(self, peer: Peer, run: Run) -> CallPeer | None:
         message = self._message(self._values.plan(run.no).plan)
         assert message is not None
         if self._action.operation == "request":
@@ -377,7 +386,7 @@ class _Call:
             return b"null"
         return _encode(unqualified(peer.id)) if self._action.operation in ("start", "signal") else None
 
-    def _outcome(self, peer: Peer) -> CallPeer:
+    def _outcome(self, peer: Peer) -> CallPeer | None:
         """Return the command for a step that has no effect left to perform."""
         self._peer = peer
         if (value := self._immediate_result(peer)) is not None:
@@ -392,21 +401,33 @@ class _Call:
             return self._wait(peer, END_TOPIC)
         if run.status == "succeeded":
             return self._result(peer, self._view.outputs(run.no) or b"{}")
-        return self._run_failure(run)
+        grant = unused_grant(self._view, self._caller, run)
+        if grant is None or grant.parent_generation != self._caller.generation or not may_continue(self._view, run):
+            return self._run_failure(run)
+        if joint_retries.needs_key(self._calls.engine.state, run, self._values.plan(run.no).plan):
+            return None
+        reason = f"{RETRIED_WITH}{unqualified(self._caller.id)} {grant.note}"
+        undo_inputs = UndoInputs(self._view, self._values).capture(run)
+        return self._new(peer=peer, retry=PeerRetry(run.generation, reason, undo_inputs))
 
     def _wait(self, peer: Peer, topic: int, seen: int = 0) -> CallPeer:
         if self._arguments.get("poll"):
             return self.failure(peers.PENDING, f"run {unqualified(peer.id)} has no news yet")
         return self._new(peer=peer._replace(topic=topic), seen=seen)
 
-    def _reply(self, peer: Peer, run: Run) -> CallPeer:
+    def _reply(self, peer: Peer, run: Run) -> CallPeer | None:
         message = self._message(self._values.plan(run.no).plan)
         assert message is not None
         id = message.id.removeprefix(REQUEST_PREFIX)
         interaction = self._calls.interaction
+        run = interaction.recipient(run, id)
+        peer = self._peer = peer._replace(id=run.id, no=run.no)
         if self._text("message_id"):
             interaction.check_is_repeat(run, id, self._text("name"), message.value)
         reply = interaction.reply(run.id, id)
+        if reply.status == "pending" and run.status in FINAL:
+            # The request is about to pass to the next run.
+            return None
         if reply.status == "pending":
             return self._wait(peer, request_number(message.id), run.replies)
         return self._result(peer, escape_json(_encode(reply.result())))
@@ -415,10 +436,13 @@ class _Call:
         run_id = unqualified(run.id)
         error = run.error and self._values.paths.resolve_error(run.no, run.error)
         cause = plain_reason(run.reason) if error is None else error.representative().title
+        advice = "retry that run and then this one"
+        if self._values.rules >= joint_retries.JOINT_RETRY_RULES and is_failed_child(self._view, self._caller, run):
+            advice = "retry this run, which retries that one too"
         return self.failure(
             peers.FAILED,
             f"run {run_id} {run.status.replace('_', ' ')}: {cause}",
-            f"see `graft show {run_id}`; to continue, retry that run and then this one",
+            f"see `graft show {run_id}`; to continue, {advice}",
             flow=unqualified(run.name),
             status=run.status,
             reason=run.reason,

@@ -30,7 +30,7 @@ from typing import Final
 
 from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
-from graft.engine.operations import interaction, key_choice
+from graft.engine.operations import handover, interaction, key_choice
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.registries import aliases
 from graft.engine.scheduler import fairness
@@ -335,6 +335,7 @@ def accept(s: State, run: Run, command: AnswerWait) -> str | None:
     s.write_value(run.no, number >> 32, number & NONE, ANSWER, payload)
     s.claim_id(answer_key(run.no, number), run.generation)
     if command.signal:
+        handover.message_accepted(s, run, command)
         aliases.record_message(s, run, command.id, number)
     if to.startswith(REQUEST_PREFIX):
         interaction.record_request(s, run, to, command.id)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from graft.engine import notices
 from graft.engine.commands import DismissRun
+from graft.engine.registries import aliases
 from graft.engine.state import State
 from graft.statuses import BAD
 
@@ -19,4 +20,5 @@ def dismiss(s: State, command: DismissRun) -> str | None:
     notices.dismiss(s, run, command.last_notice)
     if run.status in BAD:
         run.dismissed = run.dismissed or command.note
+        aliases.end_hold(s, run)
     return None

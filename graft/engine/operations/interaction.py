@@ -35,6 +35,7 @@ from graft.engine.records import (
     series_key,
     slot_key,
 )
+from graft.engine.registries.aliases import HOLD_RULES
 from graft.engine.state import State
 from graft.plan.calls import Activation, describe_signal
 from graft.statuses import DISCARDED, WARNING_PREFIX
@@ -53,6 +54,8 @@ def request_number(id: str) -> int:
 
 def record_request(s: State, run: Run, name: str, id: str) -> None:
     s.edit(run)
+    if run.alias and not run.has_requests and s.meta.rules >= HOLD_RULES:
+        run.awaits_first_reply = True
     run.has_requests = True
     s.write("values", slot_key(run.no, request_number(id), REQUEST), _pack((name, id)))
 
@@ -71,6 +74,10 @@ def record_activation(s: State, run: Run, activation: Activation) -> None:
         run.published += 1
         topics.append(STATE_TOPIC)
     for reply in activation.replies:
+        # The flow has not seen a request whose data is invalid.
+        if run.awaits_first_reply and reply.status != "invalid":
+            s.edit(run)
+            run.awaits_first_reply = False
         topics.append(number := request_number(reply.id))
         s.write("values", slot_key(run.no, number, REPLY), _pack((reply.status, bytes(reply.value))))
     if topics:

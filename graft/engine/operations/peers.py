@@ -17,9 +17,9 @@ import msgspec
 from attrs import evolve
 
 from graft.engine import errors, steps, suspects
-from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerStart, StartRun
+from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerStart, RetryRun, StartRun
 from graft.engine.graph import PlanGraph, plan_graph
-from graft.engine.operations import answers, removal
+from graft.engine.operations import answers, joint_retries, removal
 from graft.engine.records import END_TOPIC, NONE, RAISED, REOPEN_TOPIC, STATE_TOPIC, Peer, Run, Step, id_key, value_key
 from graft.engine.registries import aliases
 from graft.engine.registries.deployments import NO_PLAN
@@ -34,13 +34,14 @@ from graft.plan.peers import CONFLICT, DESCENDANTS_VARIABLE, PeerFailure
 from graft.statuses import FINAL, PEER
 
 OBSOLETE: Final = "the step no longer awaits this command"
+CANCELLED_WITH_CALL: Final = "cancelled with its call in run "
 MAX_REASON: Final = 200
 
 NO_WAIT: Final = -1
 """The `CallPeer.seen` of a request that is sent without waiting. No version matches, so the leader is asked again."""
 
 # The rejections of a start which show that the leader's state was out of date.
-_STALE_START: Final = frozenset({admission.EXISTS, aliases.TAKEN, aliases.DELIVERED, NO_PLAN})
+_STALE_START: Final = frozenset({admission.EXISTS, aliases.TAKEN, aliases.DELIVERED, aliases.PASSING, NO_PLAN})
 _CODES: Final = {answers.CLOSED: ErrorCode.SIGNAL_CLOSED, answers.TOO_MANY: ErrorCode.MAILBOX_FULL}
 
 
@@ -50,6 +51,7 @@ class Handlers(NamedTuple):
     start: Callable[[StartRun, None, bool], str | None]
     answer: Callable[[AnswerWait], str | None]
     cancel: Callable[[CancelRun], str | None]
+    retry: Callable[[RetryRun], str | None]
 
 
 @lru_cache(maxsize=256)
@@ -72,11 +74,22 @@ def answer_command(peer: Peer, command: CallPeer) -> AnswerWait:
     """Return the delivery that a command with a `message` stands for."""
     message = command.message
     assert message is not None, f"{command} has no message"
-    return AnswerWait(peer.no, message.id, NONE, NONE, message.signal, message.value, 0, message.note)
+    return AnswerWait(
+        peer.no, message.id, NONE, NONE, message.signal, message.value, 0, message.note, command.follows_alias
+    )
+
+
+def retry_command(peer: Peer, command: CallPeer) -> RetryRun:
+    """Return the retry that a command with a `retry` stands for."""
+    assert command.retry is not None, f"{command} retries no run"
+    return RetryRun(peer.no, NONE, NONE, *command.retry)
 
 
 def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     """Apply a command, or return the reason for ignoring it."""
+    if command.retry is not None and command.peer is not None and command.peer.no in s.runs:
+        # If the peer was loaded for this command and stays finished, the next drain evicts it again.
+        s.edit(s.runs[command.peer.no])
     step = s.steps.get((command.run, command.scope, command.ordinal))
     if step is None or step.status != "ready" or s.run_of(step).generation != command.generation:
         return OBSOLETE
@@ -89,6 +102,9 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
         _fail(s, step, command.error, command.value)
         return None
     assert peer is not None, f"{command} has neither a peer nor an error"
+    if command.retry is not None:
+        _retry(s, step, peer, retry_command(peer, command), handlers)
+        return None
     seen = command.seen
     if command.start is not None:
         peer = _start(s, step, peer, command, handlers)
@@ -170,6 +186,11 @@ def _start(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handle
     if rejection in _STALE_START:
         _ask_again(s, step)
         return None
+    if rejection is not None and rejection.endswith(aliases.FAILED):
+        holder = s.alias_holds[start.alias].run_id
+        failure = PeerFailure(unqualified(holder), ErrorCode.ALIAS_FAILED)
+        _conflict(s, step, rejection, aliases.failure_hint(holder), failure)
+        return None
     if rejection is not None:
         _conflict(s, step, f"the run was not started: {rejection}")
         return None
@@ -234,9 +255,26 @@ def _cancel(s: State, step: Step, peer: Peer, reason: str, handlers: Handlers) -
     return None
 
 
+def _retry(s: State, step: Step, peer: Peer, command: RetryRun, handlers: Handlers) -> None:
+    """Reopen the failed child that a step awaits, and have the leader look at it again."""
+    _set_peer(s, step, peer)
+    child = s.runs.get(peer.no)
+    if (
+        child is None
+        or child.generation != command.generation
+        or joint_retries.needs_key(s, child, s.plans[child.plan].plan)
+    ):
+        _ask_again(s, step)
+    elif (rejection := handlers.retry(command)) is not None:
+        run_id = unqualified(peer.id)
+        _conflict(s, step, f"run {run_id} could not be retried: {rejection}", failure=PeerFailure(run_id))
+    else:
+        _ask_again(s, step)
+
+
 def cancel_owned(s: State, step: Step) -> None:
     """Cancel the run of a cancelled `arun`."""
     assert step.peer is not None, f"{step} has no peer"
     run = s.runs.get(step.peer.no)
     if run is not None and run.status not in FINAL:
-        admission.stop(s, run, f"cancelled with its call in run {unqualified(s.run_of(step).id)}")
+        admission.stop(s, run, CANCELLED_WITH_CALL + unqualified(s.run_of(step).id))

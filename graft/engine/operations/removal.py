@@ -20,14 +20,15 @@ from graft.statuses import FINAL
 
 
 def remove(s: State, command: RemoveRuns) -> list[int]:
-    """Remove runs and return their numbers. Skip those that a hook, a trigger or a waiting run still needs."""
+    """Remove runs and return their numbers. Skip those that a hook, a trigger or another run still needs."""
     removed: list[int] = []
     pinned = pinned_runs(s)
     for no, generation in command.runs:
         run = s.runs.get(no)
         if run is None or run.status not in FINAL:
             continue
-        if run.generation == generation and no not in s.hooks and no not in pinned and no not in s.peer_calls:
+        is_needed = no in s.hooks or no in pinned or no in s.peer_calls or bool(run.passing)
+        if run.generation == generation and not is_needed:
             _remove(s, run)
             removed.append(no)
         else:

@@ -7,11 +7,12 @@ contain such reruns are reopened. A `once` step never reruns automatically; it b
 from __future__ import annotations
 
 from collections import Counter
+from typing import Final
 
 from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
-from graft.engine.operations import answers, interaction, key_choice, peer_waits
+from graft.engine.operations import answers, handover, interaction, key_choice, peer_waits
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
 from graft.engine.operations.pause_start import MAX_PAUSES
 from graft.engine.operations.plan_change import NO_CHANGE, ChangedNodes, incompatible_ordinals, switch_plan
@@ -24,6 +25,9 @@ from graft.engine.scheduler.concurrency import reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL, REOPENED
+
+UNSTARTED_RULES: Final = 11
+"""The rules from which a retry starts the function of an async run that was cancelled while it was queued."""
 
 
 def retry(s: State, command: RetryRun) -> str | None:
@@ -85,6 +89,7 @@ def next_generation(
     fairness.join(s, run)
     shared_pools.join(s, run)
     aliases.take(s, run)
+    handover.run_reopened(s, run)
     run.schedule_lock = run.schedule_lock and "has"
     for key in run.keys:
         s.keys.hold(key, run_owner(run.no))
@@ -180,6 +185,8 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     if scope.history is not None:
         _reopen_async(s, scope, children, rerun)
         return
+    if s.graph_of(scope).is_async and scope.no == 0 and s.meta.rules >= UNSTARTED_RULES:
+        calls.begin(s, scope)
     restarted, partial = _select_reruns(s, scope, children, rerun)
     for ordinal in sorted(restarted & children.keys()):
         reset_step(s, children.pop(ordinal), rerun)

@@ -46,6 +46,7 @@ from graft.engine.effects import StartAttempt
 from graft.engine.engine import HASH_KEY
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
 from graft.engine.journal import Journal, read_rows, template_graph
+from graft.engine.operations import handover
 from graft.engine.records import (
     ADDED,
     ARTIFACTS,
@@ -736,6 +737,14 @@ def load_and_apply(engine: Engine, stored: dict[tuple[str, bytes], bytes], index
         if want.what == "id":
             # A run id that is not drained yet is still in the engine's memory, so the store is right here.
             engine.load_id(want.key, int.from_bytes(stored.get(("keys", want.key), b"\0"), "big"))
+        elif want.what == "recipient":
+            run = engine.state.known_ids.setdefault(
+                want.key, int.from_bytes(stored.get(("keys", want.key), b""), "big")
+            )
+            engine.load_recipient(run, stored.get(("runs", run_key(run))))
+        elif want.what == "messages":
+            keys = handover.row_keys(engine.state, want.key)
+            engine.load_rows([("values", key, stored["values", key]) for key in keys if ("values", key) in stored])
         elif want.what == "plan":
             if (data := stored.get(("plans", bytes.fromhex(want.key)))) is not None:
                 engine.load_plan(read_plan(data, want.key))

@@ -156,6 +156,8 @@ def retry(
     RUN is an id, an id prefix, `@ALIAS` or `last`. `RUN STEP` and `RUN/STEP` are short for `RUN --from STEP`. In an
     unfinished run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft
     upgrade` moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
+
+    A failed run that RUN has started is retried too, when RUN awaits its result again.
     """
     if from_node is not None and failed:
         raise UsageError("--from and --failed are mutually exclusive")

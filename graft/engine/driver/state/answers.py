@@ -149,6 +149,13 @@ def received_signal(node: Node, step: Step, stored: Any) -> ReceivedSignal | Non
     return ReceivedSignal(stored_mismatch(node, stored), remaining_ms)
 
 
+def has_same_signals(plan: Plan, other: Plan) -> bool:
+    """Return whether `check_signal` accepts the same data for the nodes of both plans."""
+    return [(name, node.returns) for node, name in _waits(plan)] == [
+        (name, node.returns) for node, name in _waits(other)
+    ]
+
+
 def _waits(plan: Plan) -> Iterator[tuple[Node, str]]:
     for block in plan.blocks:
         for node in (*block.nodes, *block.finals):

@@ -101,14 +101,26 @@ class InteractionReader:
                 break
         return StreamPage(tuple(items), run.streamed, run.status in FINAL and after + len(items) >= run.streamed)
 
+    def recipient(self, run: Run, id: str) -> Run:
+        """Return the run that now has a request which was sent to `run`. An unread one may have passed to another."""
+        answer_id = REQUEST_PREFIX + id
+        if not run.alias or self._view.answer(run.no, request_number(answer_id)) is not None:
+            return run
+        other = self._view.recipient(run.alias, answer_id)
+        return run if other is None else self._values.run(other.no)
+
     def reply(self, run_id: str, id: str) -> ReplyView:
         """Return the outcome of a request so far. Raises RunConflict if the run has not accepted it."""
-        run, number = self.run(run_id), request_number(REQUEST_PREFIX + id)
+        run = self.recipient(self.run(run_id), id)
+        run_id = run.id
+        number = request_number(REQUEST_PREFIX + id)
         if (reply := stored_reply(self._view, run.no, number)) is not None:
             return ReplyView(reply[0], msgspec.json.decode(reply[1]))
         self._check_not_expired(run, id, number)
         if stored_request(self._view, run.no, number) is None:
             raise RunConflict(f"run {run_id} has no request with the id {id[:80]}")
+        if any(answer.number == number for answer in run.passing):
+            return ReplyView("pending")
         if run.status in FINAL:
             return ReplyView("unanswered", f"run {run_id} ended without replying to the request {id}: {run.status}")
         if self._has_live_receiver(run, number) or any(answer.number == number for answer in run.buffered_answers):
@@ -137,6 +149,7 @@ class InteractionReader:
 
     def check_is_repeat(self, run: Run, id: str, name: str, value: bytes) -> None:
         """Raise RunConflict unless the request that a run has accepted under an id has this name and JSON."""
+        run = self.recipient(run, id)
         number = request_number(REQUEST_PREFIX + id)
         self._check_not_expired(run, id, number)
         earlier = self._view.answer(run.no, number) or b"null"

@@ -10,6 +10,7 @@ from graft.engine import Applied, Engine
 from graft.engine.commands import Command
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.engine import HASH_KEY
+from graft.engine.operations import handover
 from graft.engine.records import RESULTS, alias_key, run_key
 from graft.interfaces import Reader
 
@@ -81,6 +82,15 @@ class Loader:
         data = self._view.get("keys", key)
         self._engine.load_id(key, 0 if data is None else int.from_bytes(data, "big"))
 
+    def _load_recipient(self, key: bytes) -> None:
+        self._load_id(key)
+        if run := self._engine.state.known_ids[key]:
+            self._engine.load_recipient(run, self._view.get("runs", run_key(run)))
+
+    def _load_messages(self, run: int) -> None:
+        rows = ((key, self._view.get("values", key)) for key in handover.row_keys(self._engine.state, run))
+        self._engine.load_rows([("values", key, data) for key, data in rows if data is not None])
+
     def _load_plan(self, plan_hash: str) -> None:
         """Load a plan only if it is in the replicated state. The local cache may still hold a dropped one."""
         if self._view.get("plans", bytes.fromhex(plan_hash)) is not None:
@@ -110,7 +120,9 @@ class Loader:
 
     _LOADERS: Final[dict[str, Callable[[Loader, Any], None]]] = {
         "id": _load_id,
+        "messages": _load_messages,
         "plan": _load_plan,
+        "recipient": _load_recipient,
         "record": _load_record,
         "results": _load_results,
         "rows": _load_rows,

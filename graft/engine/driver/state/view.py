@@ -51,6 +51,7 @@ from graft.engine.records import (
     template_key,
     value_key,
 )
+from graft.engine.registries.aliases import HOLD_RULES
 from graft.engine.registries.cache import KEY_BYTES, CachedResult, decode_result
 from graft.errors import StoreCorrupt
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
@@ -243,11 +244,21 @@ class StateView:
         return None if data is None else int.from_bytes(data, "big")
 
     def run_by_alias(self, alias: str, answer_id: str = "") -> Run | None:
-        """Return the run that a stored alias names, or an earlier one with it that has accepted this answer."""
-        for key in (alias_message_key(alias, answer_id), alias_key(alias)):
-            if (no := self._number_at(key)) is not None and (run := self.run(no)) is not None:
-                return run
-        return None
+        """Return the run that a stored alias names, or an earlier one with it that has received this answer."""
+        recipient = self.recipient(alias, answer_id)
+        if recipient is not None and not self.may_resend(recipient, answer_id):
+            return recipient
+        no = self._number_at(alias_key(alias))
+        return None if no is None else self.run(no)
+
+    def recipient(self, alias: str, answer_id: str) -> Run | None:
+        """Return the run with a stored alias that has this answer, whether or not it has read it."""
+        no = self._number_at(alias_message_key(alias, answer_id))
+        return None if no is None else self.run(no)
+
+    def may_resend(self, run: Run, answer_id: str) -> bool:
+        """Return whether another run with the same alias would accept a message that this one has."""
+        return run.has_left_unread(answer_id) and self.meta().rules >= HOLD_RULES
 
     def log_chunks(self, run: int) -> list[bytes]:
         """Return the records of a run's archived logs, oldest first."""

@@ -28,6 +28,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   reassigned_key: ["Map items changed", "warning", CircleHelp],
   possible_effect: ["May have taken effect", "warning", CircleHelp],
   not_undone: ["Not undone", "warning", CircleHelp],
+  failed_alias: ["Blocks its alias", "danger", OctagonAlert],
+  unread: ["Unread messages", "warning", Radio],
   more: ["Further notices", "warning", CircleHelp],
 };
 
