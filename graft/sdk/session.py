@@ -39,6 +39,7 @@ from graft.app.working_directory import directory_warnings
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
+from graft.plan.apps import split_app_base
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
@@ -162,6 +163,7 @@ class Session:
         self._service, self._location, self._runs = service, location, runs
         self._resumed_flows = resumed_flows
         self._checked_schedules: set[str] = set()  # by the names of their flows
+        self._checked_apps: set[str] = set()
         self._resumed: set[str] = set()  # the runs whose descendants have yet to be resumed
         self._starting: Counter[str] = Counter()
         self._warned: set[str] = set()
@@ -283,6 +285,7 @@ class Session:
                 if any(map(is_spilled, params.values())):
                     await self._service.send_values(uploads)
                 if program.is_app:
+                    await self._warn_about_unknown_app(reply, program)
                     return await self._start_for_app(program, params, run_id, message)
                 if program.schedules:
                     await self._warn_about_schedules(reply, program)
@@ -320,7 +323,9 @@ class Session:
             if any(map(is_spilled, start.params.values())):
                 await self._service.send_values(start.uploads)
             base = program.base
-            if not program.is_app:
+            if program.is_app:
+                await self._warn_about_unknown_app(reply, program)
+            else:
                 if program.schedules:
                     await self._warn_about_schedules(reply, program)
                 base = await self._prepare_start(reply, program, start.params)
@@ -402,6 +407,20 @@ class Session:
             self._checked_schedules.add(name)
             if text := await unfired_schedules_warning(self._service, self._location, name, program.schedules):
                 await reply("notice", text)
+
+    async def _warn_about_unknown_app(self, reply: Reply, program: Program) -> None:
+        """Warn if no worker has used the data directory, whose default depends on the working directory."""
+        release = split_app_base(str(program.base))
+        if release is None or self._location.is_remote or release.app in self._checked_apps:
+            return
+        self._checked_apps.add(release.app)
+        if all(flow.app != release.app for flow in await self._service.deployments()):
+            await reply(
+                "notice",
+                f"warning: no worker of the app {release.app} has used {os.path.abspath(self._location.data)}, "
+                "so the run waits until one does; if its workers use another data directory, "
+                "set GRAFT_DATA or `App(data=…)` to the absolute path of that",
+            )
 
     async def _notify_once(self, reply: Reply, text: str) -> None:
         if text not in self._warned:

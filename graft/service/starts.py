@@ -43,6 +43,7 @@ from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.placement import external_executors
 from graft.plan.validators import has_validators, without_validators
 from graft.service.answers import check_size, has_answer
+from graft.service.app_starts import current_version, on_current_release
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.plan_registry import PlanRegistry
@@ -74,6 +75,10 @@ class StartOperations:
         self._check_app_start(start)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
+        own_plan = start.plan
+        start = on_current_release(self._host, start, hash, named)
+        if start.plan is not own_plan:
+            hash = self._plans.hash_of(start.plan)
         if start.message is not None and not start.message.id:
             start = evolve(start, message=evolve(start.message, id=secrets.token_hex(8)))
         if start.alias:
@@ -90,7 +95,8 @@ class StartOperations:
         """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
         host = self._host
         first_signal = start.message and self._first_signal(start.plan, start.message, by)
-        await self._plans.ensure_registered(start.plan, hash, start.retention)
+        keeps_pools = current_version(host.engine.state, start) is not None
+        await self._plans.ensure_registered(start.plan, hash, start.retention, keeps_pools=keeps_pools)
         command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias)
         if host.driver.version >= AppendAudit.since_version:
             record = START_RECORDER.get()
@@ -98,7 +104,7 @@ class StartOperations:
         if backfill:
             command = replace(command, backfill=backfill, decided=())
 
-        applied = await self._plans.submit_with_plan(start.plan, command, start.retention)
+        applied = await self._plans.submit_with_plan(start.plan, command, start.retention, keeps_pools=keeps_pools)
         if applied.refused is None:
             for observer in host.observers:
                 observer.run_started(command.run_id)
