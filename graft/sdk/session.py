@@ -415,9 +415,10 @@ class Session:
             return
         self._checked_apps.add(release.app)
         if all(flow.app != release.app for flow in await self._service.deployments()):
+            directory = await trio.Path(self._location.data).absolute()
             await reply(
                 "notice",
-                f"warning: no worker of the app {release.app} has used {os.path.abspath(self._location.data)}, "
+                f"warning: no worker of the app {release.app} has used {directory}, "
                 "so the run waits until one does; if its workers use another data directory, "
                 "set GRAFT_DATA or `App(data=…)` to the absolute path of that",
             )
