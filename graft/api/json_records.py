@@ -159,7 +159,7 @@ def masked_params(view: RunView) -> dict[str, Any]:
 
 def error_record(error: ErrorRecord) -> dict[str, Any]:
     """Convert an error and its causes."""
-    return attrs.asdict(error, recurse=False) | {"cause": [error_record(cause) for cause in error.cause]}
+    return error.as_table()
 
 
 def walk_steps(steps: tuple[StepView, ...]) -> Iterator[StepView]:

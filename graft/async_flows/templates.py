@@ -50,7 +50,6 @@ from graft_dsl.python.task_defaults import differing_defaults
 
 INHERITED_KEYS: Final = ("resources", "secrets", "defaults", "include")  # of the flow, which its steps refer to
 MAX_CACHED: Final = 1024  # templates
-MISSED_SUBCLASSES: Final = "GR611"  # The compiler's other warnings would be about the stub flow and its placeholders.
 _ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
 
 Secrets = Mapping[str, Mapping[str, str]]
@@ -215,11 +214,6 @@ class _Compilation:
             raise UsageError(str(error), hint=error.suggestion) from None
         except InvalidFlow as error:
             raise _invalid_step(spec, error) from None
-        self.warnings = [
-            f"{warning.message}: {warning.suggestion}"
-            for warning in compiled.warnings
-            if warning.code == MISSED_SUBCLASSES
-        ]
         plan = compiled.plan
         node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
         node = evolve(node, check=self._complete_check(node))

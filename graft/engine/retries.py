@@ -11,7 +11,7 @@ from typing import Final
 from graft.engine.commands import AttemptSettled
 from graft.plan import Catch, ErrorRecord, Node, Retry
 from graft.plan.apps import NO_WORKER
-from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite, matches
+from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite
 from graft.statuses import JOB_NEVER_STARTED
 
 DEFERRAL_BACKOFF = Retry(initial_ms=1000, factor=2.0, max_ms=60_000, jitter=False)
@@ -32,9 +32,8 @@ SHORTAGE = "shortage"  # error type: the machine lacked the resources to start a
 
 def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
     """Return the first catch that matches every leaf of `error`."""
-    kinds = [leaf.type for leaf in error.leaves()]
     for catch in catches:
-        if all(any(matches(pattern, kind) for pattern in catch.on) for kind in kinds):
+        if all(leaf.matches(catch.on) for leaf in error.leaves()):
             return catch
     return None
 
@@ -67,9 +66,7 @@ def may_retry(retry: Retry | None, attempt: int, error: ErrorRecord, rules: int)
 
 
 def is_retryable(retry: Retry, error: ErrorRecord) -> bool:
-    if any(matches(pattern, error.type) for pattern in retry.never):
-        return False
-    return any(matches(pattern, error.type) for pattern in retry.on)
+    return error.matches(retry.on) and not error.matches(retry.never)
 
 
 def may_park(retry: Retry | None, error: ErrorRecord) -> bool:

@@ -5,6 +5,7 @@ changed in these ways, which such a comparison ignores:
 
 - An unannotated param with the default None has the type `any` instead of `none`.
 - A `check` gets the arguments of its task.
+- An exception class in `retry` or `catch` adds a class pattern.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from graft.plan.actions import PythonAction
+from graft.plan.error_types import without_class_patterns
 from graft.plan.params import Param
 from graft.plan.records import Block, Node, Plan
 
@@ -36,4 +38,8 @@ def _node(node: Node) -> Node:
     check = node.check
     if check is not None and isinstance(check.action, PythonAction):
         check = evolve(check, action=evolve(check.action, with_=("dict",)))
-    return evolve(node, check=check)
+    retry = node.retry
+    if retry is not None:
+        retry = evolve(retry, on=without_class_patterns(retry.on), never=without_class_patterns(retry.never))
+    catches = tuple(evolve(catch, on=without_class_patterns(catch.on)) for catch in node.catch)
+    return evolve(node, retry=retry, catch=catches, check=check and _node(check), undo=node.undo and _node(node.undo))

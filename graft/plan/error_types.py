@@ -2,10 +2,13 @@
 
 ::
 
-    pattern = "*" | type | family | family ".*" | "http.4xx" | "http.5xx"
+    pattern = "*" | type | family | family ".*" | "http.4xx" | "http.5xx" | "python." module ":" class
 
 Plans hold only the output of `canonical_pattern`, which rejects patterns that can never match. The syntax can thus
 evolve while the matcher, which replay depends on, stays fixed.
+
+The last form, a *class pattern*, equals no error type. It is compared with `ErrorRecord.classes` instead, and so also
+matches subclasses. Earlier releases accept a plan with such a pattern, and never match it.
 """
 
 from __future__ import annotations
@@ -72,6 +75,11 @@ SIGNALS: dict[int, str] = {number: f"SIG{name}" for number, name in enumerate(_S
 _ALIASES = {"SIGIOT": "SIGABRT", "SIGCLD": "SIGCHLD", "SIGPOLL": "SIGIO"}
 _NUMBERS = {name: number for number, name in SIGNALS.items()}
 
+CLASSES_SINCE = 14
+"""The cluster version from which errors record the classes of their exceptions."""
+
+_CLASS_REFERENCE = re.compile(r"[^:\s]+:[^:\s][^:]*")
+_IN_SCRIPT = ("python.__main__", "python.__mp_main__")
 _CUSTOM_TYPE = re.compile(r"[A-Za-z_][A-Za-z0-9_\-]*(\.[A-Za-z0-9_\-]+)*")
 
 
@@ -139,7 +147,7 @@ def _http(suffix: str) -> str:
 
 
 def _python(name: str) -> str:
-    if name.isidentifier():
+    if name.isidentifier() or _CLASS_REFERENCE.fullmatch(name):
         return name
     last = name.rpartition(".")[2]
     if last.isidentifier():
@@ -224,7 +232,7 @@ def canonical_pattern(text: str) -> str:
 def canonical_type(text: str) -> str:
     """Return the canonical form of a single error type. Raises InvalidErrorType for a family or invalid input."""
     kind = canonical_pattern(text)
-    if kind in ("*", "http.4xx", "http.5xx", *FAMILIES):
+    if kind in ("*", "http.4xx", "http.5xx", *FAMILIES) or is_class_pattern(kind):
         raise InvalidErrorType("expected a single error type, got a family")
     return kind
 
@@ -267,3 +275,37 @@ def matches(pattern: str, error_type: str) -> bool:
         code = error_type.removeprefix("http.")
         return len(code) == 3 and code.isdigit() and code[0] == pattern[5]
     return error_type.startswith(pattern + ".")
+
+
+def class_pattern(cls: type) -> str:
+    """Return the pattern that matches an exception class and its subclasses."""
+    return f"python.{cls.__module__}:{cls.__qualname__}"
+
+
+def is_class_pattern(pattern: str) -> bool:
+    return ":" in pattern
+
+
+def without_class_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
+    """Drop each class pattern whose class `patterns` also lists by name, as those from a Python flow do."""
+
+    def is_named(pattern: str) -> bool:
+        name = pattern.partition(":")[2].rpartition(".")[2]
+        return f"python.{name}" in patterns
+
+    return tuple(pattern for pattern in patterns if not (is_class_pattern(pattern) and is_named(pattern)))
+
+
+def classes_of(cls: type[BaseException]) -> tuple[str, ...]:
+    """Return the value of `ErrorRecord.classes` for an exception of this class."""
+    return tuple(class_pattern(base) for base in cls.__mro__ if issubclass(base, BaseException))
+
+
+def matches_class(pattern: str, recorded: str) -> bool:
+    """Return whether a pattern names an entry of `ErrorRecord.classes`.
+
+    The module of a script's class is ignored, since another process may have imported that script under its file name.
+    """
+    module, _, name = pattern.partition(":")
+    recorded_module, _, recorded_name = recorded.partition(":")
+    return name == recorded_name and (module == recorded_module or module in _IN_SCRIPT)

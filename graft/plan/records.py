@@ -6,14 +6,15 @@ a single `"dict"` tree. Durations are integer milliseconds and sizes are integer
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final, Literal, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, Literal, NamedTuple
 
-from attrs import field, frozen
+from attrs import asdict, evolve, field, filters, frozen
+from msgspec import UNSET, UnsetType
 
 from graft.namespaces import DEFAULT_NAMESPACE, qualify
 from graft.plan.actions import Action
-from graft.plan.error_types import GROUP
+from graft.plan.error_types import GROUP, matches, matches_class
 from graft.plan.joins import DEFAULT_JOIN, Join
 from graft.plan.params import Param
 from graft.plan.pools import Concurrency, DeclaredPool
@@ -56,6 +57,10 @@ def part_problem(text: str) -> str | None:
     return None
 
 
+def _as_tuple(classes: Iterable[str] | UnsetType) -> tuple[str, ...] | UnsetType:
+    return classes if isinstance(classes, UnsetType) else tuple(classes)
+
+
 @frozen
 class ErrorRecord:
     """A step's error, with a built-in or user-defined `type`."""
@@ -66,6 +71,26 @@ class ErrorRecord:
     node: str = ""  # path of the step
     attempt: int = 0
     cause: tuple[ErrorRecord, ...] = ()
+    # The class patterns of an exception's class and its ancestors. Encoders omit UNSET, so that older records keep
+    # their bytes, which are hashed.
+    classes: tuple[str, ...] | UnsetType = field(default=UNSET, converter=_as_tuple, eq=False, repr=False)
+
+    def matches(self, patterns: Iterable[str]) -> bool:
+        """Return whether one of the patterns of a `retry` or a `catch` matches this error."""
+        classes = () if isinstance(self.classes, UnsetType) else self.classes
+        return any(
+            matches(pattern, self.type) or any(matches_class(pattern, recorded) for recorded in classes)
+            for pattern in patterns
+        )
+
+    def without_classes(self) -> ErrorRecord:
+        """Return the error as a cluster before `CLASSES_SINCE` records it."""
+        return evolve(self, classes=UNSET, cause=tuple(cause.without_classes() for cause in self.cause))
+
+    def as_table(self) -> dict[str, Any]:
+        """Return the fields that expressions and `--json` show."""
+        table = asdict(self, recurse=False, filter=filters.exclude("classes"))
+        return table | {"cause": [cause.as_table() for cause in self.cause]}
 
     def leaves(self) -> Iterator[ErrorRecord]:
         """Yield the errors nested in a group, or the error itself if it is not a group."""

@@ -14,10 +14,10 @@ import trio
 from msgspec.structs import replace
 
 from graft.errors import ExpressionError, StoreReadOnly, UsageError
-from graft.plan import ErrorRecord, Node, Tree
+from graft.plan import ErrorRecord, Tree
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.calls import is_function
-from graft.plan.error_types import UNUSABLE_RESULT, matches
+from graft.plan.error_types import UNUSABLE_RESULT
 from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
@@ -382,10 +382,6 @@ class RunningAttempt:
         if isinstance(failure, StepSkipped):
             status: OutcomeStatus = "deferred" if isinstance(failure, StepDeferred) else "skipped"
             return Outcome(status, error=self.record(failure))
-        if failure.exception is not None:
-            failure.detail = "\n".join(
-                filter(None, (_missed_base_class(self.assignment.node, failure), failure.detail))
-            )
         workspace = self.assignment.workspace
         text = f"{failure.title} {failure.detail} {failure.cause}" if workspace.is_read_only else ""
         if workspace.is_read_only and isinstance(failure.exception, StoreReadOnly):
@@ -464,6 +460,7 @@ class RunningAttempt:
             node=self.assignment.path,
             attempt=self.assignment.attempt,
             cause=failure.cause,
+            classes=failure.classes or msgspec.UNSET,
         )
 
     def cause(self, type: str, title: str, detail: str = "", cause: tuple[ErrorRecord, ...] = ()) -> ErrorRecord:
@@ -494,15 +491,3 @@ class RunningAttempt:
             return self.redactor.json(data)
         except RecursionError:
             raise StepFailure("output_schema", "the result is nested too deeply", is_trusted=True) from None
-
-
-def _missed_base_class(node: Node, failure: StepFailure) -> str:
-    """Return a hint if a rule lists a base class of the exception, which `except` would have matched."""
-    rules = {"catch": [pattern for catch in node.catch for pattern in catch.on]}
-    rules |= {} if node.retry is None else {"retry": [*node.retry.on, *node.retry.never]}
-    cls = type(failure.exception)
-    for key, patterns in rules.items():
-        base = next((base.__name__ for base in cls.__mro__ if f"python.{base.__name__}" in patterns), None)
-        if base is not None and not any(matches(pattern, failure.type) for pattern in patterns):
-            return f'`{key}` lists {base}, which does not match this subclass: add "{failure.type}" to it'
-    return ""

@@ -1,7 +1,6 @@
 """Messages for tasks and options that cannot work as they are written."""
 
 import functools
-import json
 
 import pydantic
 import pytest
@@ -199,22 +198,3 @@ async def polls_forever():
 def test_a_count_per_duration_is_translated_to_a_rate(rate, suggestion):
     hint = suggest_rate(rate)
     assert hint is None if suggestion is None else suggestion in hint
-
-
-@task(retry=Retry(2, on=[ValueError]))
-def parse(text):
-    return json.loads(text)
-
-
-@flow
-async def parses():
-    return [await parse("1"), await parse("2")]
-
-
-async def test_a_retry_that_misses_subclasses_gets_one_warning(local, monkeypatch):
-    warnings = []
-    monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))
-    for run_id in ("first", "second"):  # The second run finds its template in the cache.
-        assert await local.run(parses, run_id) == [1, 2]
-        assert "`json.JSONDecodeError`" in warnings.pop()
-        assert warnings == []

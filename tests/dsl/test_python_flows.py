@@ -76,7 +76,8 @@ def test_exception_class_matches_its_subclasses(cls: type[Exception], types: lis
         join_all(["a"], retry={"on": [cls]}).catch(cls, to=shell("true"))
 
     node = document_of(caught)["nodes"]["join_all"]
-    assert node["retry"]["on"] == node["catch"][0]["on"] == types
+    by_class = [] if cls is Exception else [f"python.{cls.__module__}:{cls.__name__}"]
+    assert node["retry"]["on"] == node["catch"][0]["on"] == types + by_class
 
 
 def test_default_names_are_numbered() -> None:

@@ -85,7 +85,6 @@ with scope('pay') as pay: fail('no', when=n > 1)
 pay.catch(to=value('declined', 0))
 return ran(value(value(1)).after(value('pack', 1).after(pay)«→, pay»))
 """
-SUBCLASS = "ValueError«→, json.JSONDecodeError»"
 TWO_STEPS = "with scope('s'%s) as s:\n    a = value('a', 1); b = value('b', %s)\nreturn %s"
 
 SUB_FLOW = "@flow\ndef twice(x: int): return value(x * 2)\nwith scope('s', %s) as s: doubled = twice%s\nreturn %s"
@@ -149,8 +148,6 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR614", "`.undo(forget)`", "return ran(«parse.using(undo=forget)('{}')→parse('{}').undo(forget)»)", True),
     ("GR614", "`.undo(forget)`", "return ran(remember()«→.undo(forget)»)", True),
     ("GR613", "async sub-flow", "return ran(«signal('paid', returns=Payment)→payment()»)", True),
-    ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1').catch({SUBCLASS}, to=value(0)))", True),
-    ("GR611", "`json.JSONDecodeError`", f"return ran(parse('1', retry=Retry(on=[{SUBCLASS}])))", True),
     (
         "GR612",
         '.column("result")',

@@ -283,32 +283,6 @@ CODES: tuple[Code, ...] = (
         language="python",
     ),
     code(
-        "GR611",
-        "exception class does not match some of its subclasses",
-        """
-        Errors match by class name. A class in `catch` or `retry` also stands for the subclasses in its own module and
-        those that the flow's file defines or imports by name. Unlike `except`, it misses those of other packages. This
-        warning lists them for the packages that the task uses. List the ones that it can raise.
-        """,
-        """
-        import json
-
-        from graft import flow, shell, task
-
-
-        @task
-        def parse(text: str) -> dict:
-            return json.loads(text)
-
-
-        @flow
-        def read():
-            parse("{").catch(ValueError, to=shell("echo invalid"))
-        """,
-        fix=("ValueError, ", "ValueError, json.JSONDecodeError, "),
-        language="python",
-    ),
-    code(
         "GR612",
         "sub-flow result read through a scope is a record",
         """

@@ -17,6 +17,7 @@ from attrs import define, field, frozen
 
 from graft.plan import Block, Node, Plan
 from graft.plan.calls import is_async
+from graft.plan.error_types import without_class_patterns
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import render_duration
 from graft.plan.records import UNLIMITED_ATTEMPTS
@@ -289,7 +290,7 @@ def _edges(nodes: tuple[Node, ...]) -> list[Edge]:
                 edges.append(Edge(source, node.name, "after"))
         labels: dict[str, list[str]] = {}
         for catch in node.catch:
-            labels.setdefault(catch.to, []).extend(catch.on)
+            labels.setdefault(catch.to, []).extend(without_class_patterns(catch.on))
         edges += [Edge(node.name, to, "catch", ", ".join(on)) for to, on in labels.items() if to in known]
     return edges
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from graft.api.json_records import walk_steps
 from graft.api.runs import EventView, RunView, StepResult, StepView, active_ms
+from graft.app.analysis.outline import plan_path, run_nodes
 from graft.app.analysis.recorded_history import (
     CHECK,
     MICROSECONDS_PER_MS,
@@ -29,7 +30,7 @@ from graft.app.analysis.recorded_history import (
 from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
 from graft.plan.added_nodes import GROUP
-from graft.plan.error_types import PREEMPTED
+from graft.plan.error_types import PREEMPTED, is_class_pattern
 from graft.sim.flow.interfaces import KnownOutcome
 from graft.sim.flow.replay import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
@@ -121,6 +122,7 @@ class _StepReader:
         operations: Sequence[int],
     ) -> None:
         self._steps, self._idle = {step.path: step for step in walk_steps(view.steps)}, view.idle
+        self._nodes = run_nodes(view)
         self._results, self._adding, self._history, self._operations = results, adding, history, operations
 
     def attempts(self, path: str) -> Iterator[RecordedAttempt]:
@@ -209,7 +211,20 @@ class _StepReader:
             return Outcome("lost")
         if event.what in FINAL and step is not None and step.error is not None:
             return Outcome("timed_out" if event.what == "timed_out" else "failed", error=step.error)
-        return _failure(event.reason)
+        outcome = _failure(event.reason)
+        if event.what == "backing_off" or event.reason.startswith(GAVE_UP):
+            return self._as_retried(event.path, outcome)
+        return outcome
+
+    def _as_retried(self, path: str, outcome: Outcome) -> Outcome:
+        """Make a step's retry policy match an exception as it did in the run. The history lacks its base classes."""
+        node = self._nodes.get(plan_path(path))
+        error = outcome.error
+        if node is None or node.retry is None or error is None or error.matches(node.retry.on):
+            return outcome
+        if not error.type.startswith("python."):
+            return outcome
+        return replace(outcome, error=evolve(error, classes=tuple(filter(is_class_pattern, node.retry.on))))
 
     def answer(self, path: str) -> KnownOutcome | None:
         """Return the response to an approval or signal step, or None if it never waited for one."""

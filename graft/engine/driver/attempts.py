@@ -42,6 +42,7 @@ from graft.engine.records import JobRecord, LastHeartbeat
 from graft.engine.registries.cache import key_digest
 from graft.ids import StepKey
 from graft.interfaces import Counter
+from graft.plan.error_types import CLASSES_SINCE
 from graft.statuses import PARTLY_UNDONE, SUSPENDED
 from graft.worker.assignment import Assignment, JobHandle, Outcome
 from graft.worker.page_requests import requested_page
@@ -294,6 +295,8 @@ class Attempts:
             outcome = replace(outcome, is_in_doubt=False, is_permanent=is_permanent)
         if outcome.has_committed and version < AttemptSettled.field_versions["has_committed"]:
             outcome = replace(outcome, has_committed=False)
+        if outcome.error is not None and version < CLASSES_SINCE:
+            outcome = replace(outcome, error=outcome.error.without_classes())
         if outcome.is_permanent and version < AttemptSettled.field_versions["is_permanent"]:
             outcome = replace(outcome, is_permanent=False)
         if outcome.heartbeat is not None and (assignment.job or version < AttemptSettled.field_versions["heartbeat"]):

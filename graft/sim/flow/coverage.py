@@ -14,6 +14,7 @@ from attrs import Factory, asdict, define, frozen
 from graft.expressions import Tree, brief, free_vars
 from graft.formatting import counted
 from graft.plan import Node
+from graft.plan.error_types import without_class_patterns
 from graft.plan.sim_settings import mock_table
 from graft.plan.undo_blocks import SUFFIX
 
@@ -192,7 +193,8 @@ def _catch_gaps(nodes: Mapping[str, Node], covered: FlowCoverage) -> Iterator[Ga
     for name, node in nodes.items():
         for target, errors in {sibling(name, rule.to): rule.on for rule in node.catch}.items():
             if name in covered.ran and (name, target) not in covered.caught:
-                text = f"the `catch` from `{name}` to `{target}` was never taken: {', '.join(errors)}"
+                types = ", ".join(without_class_patterns(errors))
+                text = f"the `catch` from `{name}` to `{target}` was never taken: {types}"
                 inner = (path for path in nodes if path.startswith(f"{name}/") and nodes[path].action.is_task)
                 table = mock_table(next(inner, name) if node.action.is_scope else name)
                 yield Gap("catch", name, text, f'inject such an error: {table} fails = {{ "TYPE" = 0.1 }}')

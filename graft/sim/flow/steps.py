@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from zlib import crc32
 
 import msgspec
-from attrs import Factory, define, field, frozen
+from attrs import Factory, define, evolve, field, frozen
 from msgspec.structs import replace
 
 from graft.errors import ExpressionError, UsageError
@@ -27,13 +27,14 @@ from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
 from graft.plan.calls import describe_signal, is_function, needs_coroutine
-from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED
+from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED, classes_of
 from graft.plan.records import INPUTS
 from graft.plan.sim_settings import LATE_ERROR, LOST_REPLY, OCCURRENCE, Mock, Simulation
 from graft.plan.state import validate_update
 from graft.plan.tags import for_validation
 from graft.plan.types import Type, problems
 from graft.plan.validators import is_validator
+from graft.sim.exception_classes import classes_named
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.cooperation.interaction import Streams
 from graft.sim.flow.interfaces import AttemptHost, KnownSteps
@@ -588,9 +589,16 @@ class MockWorker:
     def _failure(self, attempt: MockAttempt) -> Outcome:
         """Return the outcome of an injected error, with the exception that an async flow is to catch."""
         outcome, node = failed(attempt.error, path=attempt.assignment.path), attempt.assignment.node
-        if self.functions is not None and is_call(node) and attempt.error.startswith("python."):
-            return replace(outcome, value=self.functions.exception(node, attempt.error))
-        return outcome
+        if outcome.error is None or not attempt.error.startswith("python."):
+            return outcome
+        if self.functions is not None and is_call(node):
+            cls, stored = self.functions.exception(node, attempt.error)
+            return replace(outcome, value=stored, error=evolve(outcome.error, classes=classes_of(cls)))
+        # A DAG can be simulated without its modules. An unknown or ambiguous class then matches only by its name.
+        candidates = {classes_of(known) for known in classes_named(attempt.error.removeprefix("python."))}
+        if len(candidates) != 1:
+            return outcome
+        return replace(outcome, error=evolve(outcome.error, classes=candidates.pop()))
 
     def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
         """Return the outcome of an attempt that produced a result, which the worker may still reject."""

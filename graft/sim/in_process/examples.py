@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import builtins
 import inspect
 import os
 import typing
 from collections import abc
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -21,6 +20,7 @@ import msgspec
 
 from graft.errors import UsageError
 from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
+from graft.sim.exception_classes import classes_named
 from graft.usercode.functions import inspect_function
 from graft.usercode.node_result import NodeResult
 from graft.usercode.structuring import UNIONS
@@ -110,9 +110,7 @@ def _json_part(value: Any) -> Any:
 
 def example_error(name: str, namespaces: Iterable[dict[str, Any]]) -> BaseException:
     """Return an exception of the class with this name, preferring one in `namespaces`. Raises UsageError."""
-    visible = (namespace.get(name) for namespace in (*namespaces, vars(builtins)))
-    classes = [cls for cls in visible if isinstance(cls, type) and issubclass(cls, Exception)]
-    classes = classes[:1] or list({cls: None for cls in _subclasses(Exception) if cls.__name__ == name})
+    classes = classes_named(name, namespaces)
     if len(classes) != 1:
         problem = f"{'several exception classes are' if classes else 'no exception class is'} named `{name}`"
         raise UsageError(f"cannot simulate `python.{name}`: {problem}", hint="import the class in the flow's module")
@@ -125,9 +123,3 @@ def example_error(name: str, namespaces: Iterable[dict[str, Any]]) -> BaseExcept
     error = cls.__new__(cls)
     error.args = (MESSAGE,)
     return error
-
-
-def _subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:
-    for subclass in cls.__subclasses__():
-        yield subclass
-        yield from _subclasses(subclass)

@@ -392,6 +392,7 @@ def _failure(attempt: RunningAttempt, error: BaseException) -> StepFailure:
         return StepFailure("flow", raised.message, "\n".join(filter(None, (frames, raised.hint))))
     if isinstance(raised, StepFailed):
         failure.type = raised.type
+        failure.classes = ()
         failure.title = raised.title
     elif isinstance(raised, RuntimeError) and any(text in str(raised) for text in _TRIO_ERRORS):
         failure.detail = f"{frames}\n{TRIO_HINT}"

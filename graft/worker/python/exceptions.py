@@ -11,6 +11,7 @@ from types import FrameType, TracebackType
 
 from graft.errors import import_hint
 from graft.plan import ErrorRecord
+from graft.plan.error_types import classes_of
 from graft.usercode import CannotStart, Skip
 from graft.worker.failures import StepDeferred, StepFailure, StepSkipped
 from graft.worker.logs.tracebacks import user_traceback
@@ -41,6 +42,7 @@ def to_failure(error: BaseException, base: Path, make_cause: MakeCause, prefix: 
         group = group.exceptions[0]  # from a nursery of Graft's
     detail = "\n".join(filter(None, (_remaining_lines(error), format_frames(error.__traceback__, base), _hint(error))))
     failure = StepFailure(_type(error), prefix + _title(error), detail, cause=_causes(error, base, make_cause, 1))
+    failure.classes = classes_of(type(error))
     failure.exception, failure.group = error, group if isinstance(group, BaseExceptionGroup) else None
     return failure
 

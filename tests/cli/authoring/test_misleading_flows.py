@@ -35,7 +35,7 @@ FLOWS = """
 
     @flow
     def read():
-        parse("{").catch(ValueError, to=parse("{}"))
+        parse("{", retry={"on": [ValueError], "initial": "1ms"}).catch(ValueError, to=parse("{}"))
 """
 
 
@@ -46,10 +46,8 @@ def test_decorator_supplies_the_first_argument_of_a_task_that_reads_an_outer_ite
     assert "requires `database`, unless its decorator supplies that" in result.err
 
 
-def test_run_and_deploy_name_the_subclass_that_a_catch_misses(graft, write):
+def test_a_subclass_from_another_package_is_retried_and_caught_in_a_run_and_its_replay(graft, write):
     write("flows.py", FLOWS)
-    result = graft("run", "flows.py:read")
-    assert result.code == 1
-    assert "warning[GR611]" in result.err
-    assert '`catch` lists ValueError, which does not match this subclass: add "python.JSONDecodeError"' in result.err
-    assert "warning[GR611]" in graft("deploy", "flows.py:read").err
+    assert graft("run", "flows.py:read", "--id", "read").code == 0
+    replayed = graft("replay", "read")
+    assert replayed.code == 0, replayed

@@ -12,8 +12,6 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
-import attrs
-
 from graft.engine import Engine
 from graft.engine.driver.state import secret_params
 from graft.engine.driver.state.bounded_cache import LruCache
@@ -224,7 +222,7 @@ class Values:
 
     def error(self, run: int, error: ErrorRecord | None) -> dict[str, Any] | None:
         """Convert an error to the table that expressions see."""
-        return None if error is None else _error_table(self.paths.resolve_error(run, error))
+        return None if error is None else self.paths.resolve_error(run, error).as_table()
 
     def raised(self, run: int, error: ErrorRecord | None, step: StepKey | None = None) -> Any:
         """Return the stored exception behind an error, or None. By default, `step` is the one that the error names."""
@@ -296,10 +294,6 @@ class Values:
             "status": scope.outcome or "running",
             "error": None if scope.outcome == "succeeded" else self.error(run_no, error),
         }
-
-
-def _error_table(error: ErrorRecord) -> dict[str, Any]:
-    return attrs.asdict(error) | {"cause": [_error_table(cause) for cause in error.cause]}
 
 
 class Lookup:
