@@ -578,6 +578,8 @@ class Session:
         async def poll(wait_seconds: float) -> ReplyView:
             nonlocal is_explained
             view = await self._service.reply(run_id, id, wait_seconds)
+            if view.status == "pending" and not self._location.is_remote:
+                await self._resume_successor(run_id)
             if view.status == "pending" and not is_explained:
                 is_explained = (await self._service.summary(run_id)).reason.endswith(NEEDS_KEYS)
                 if is_explained:
@@ -589,6 +591,12 @@ class Session:
             problem = f"run {run_id} has not replied in {seconds:g} s"
             raise TimeoutError(f"{problem}; the request stands, and repeating it with the id {id!r} waits again")
         return view
+
+    async def _resume_successor(self, run_id: str) -> None:
+        """Resume the run to which a pending request has passed, if the one that accepted it has finished."""
+        run = await self._service.summary(run_id)
+        if run.alias and run.status in FINAL:
+            await self._resume_in_order(await self._service.resolve_alias(run.alias))
 
     async def stream(self, reply: Reply, run_id: str, after: int, follow: bool) -> StreamPage:
         """Return the items after an offset. With `follow`, there are none only if the run has finished."""

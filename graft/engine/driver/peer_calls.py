@@ -438,7 +438,7 @@ class _Call:
         cause = plain_reason(run.reason) if error is None else error.representative().title
         advice = "retry that run and then this one"
         if self._values.rules >= joint_retries.JOINT_RETRY_RULES and is_failed_child(self._view, self._caller, run):
-            advice = "retry this run, which retries that one too"
+            advice = "retry this run, which retries that one too; if this run is parked, retry that one first"
         return self.failure(
             peers.FAILED,
             f"run {run_id} {run.status.replace('_', ' ')}: {cause}",

@@ -38,6 +38,64 @@ def listed(graft):
     return [json.loads(line) for line in graft("runs", "--json").out.splitlines()]
 
 
+ENTITIES = """\
+    import os
+    import graft
+
+    @graft.task
+    def read_variable() -> str:
+        return os.environ["CARRIER"]
+
+    @graft.flow
+    async def stock() -> None:
+        request = await anext(graft.requests("reserve"))
+        await request.reply(1)
+        await read_variable()
+
+    @graft.flow
+    async def shipment() -> str:
+        return await read_variable()
+
+    @graft.flow
+    async def order() -> str:
+        return await graft.arun(shipment)
+"""
+
+
+@pytest.mark.release
+def test_a_failed_run_blocks_its_alias_until_it_is_dismissed(graft, write):
+    write("entities.py", ENTITIES)
+    start = ("run", "entities.py:stock", "--alias", "mug")
+    assert graft(*start).code == 3
+    graft("request", "@mug", "reserve")
+    refused = graft(*start)
+    assert refused.code == 2
+    assert f"graft dismiss {listed(graft)[0]['run']}" in refused.err
+    assert "blocks its alias" in graft("inbox").out
+    assert graft("dismiss", "@mug").code == 0
+    assert graft(*start).code == 3
+
+
+@pytest.mark.release
+def test_a_child_is_retried_in_the_environment_of_its_parents_retry(graft, write, monkeypatch):
+    write("entities.py", ENTITIES)
+    assert graft("run", "entities.py:order", "--id", "r").code == 1
+    monkeypatch.setenv("CARRIER", "post")
+    assert json.loads(graft("retry", "r").out) == {"result": "post"}
+
+
+@pytest.mark.release
+def test_a_command_reports_the_run_to_which_it_has_passed_a_message(graft, write):
+    write("twice.toml", GATE + "    nodes.done.wait = 'signal'\n")
+    graft("deploy", "twice.toml")
+    for value in "12":
+        graft("signal", "@cart", "go", value, "--start", "gate")
+    first = graft("signal", "@cart", "done")
+    assert json.loads(first.out) == {"value": 1}
+    assert "leaves 1 started run unfinished" in first.err
+    assert json.loads(graft("signal", "@cart", "done").out) == {"value": 2}
+
+
 def test_an_alias_names_successive_runs(graft, write):
     write("gate.toml", GATE)
     assert graft("run", "gate.toml", "--alias", "cart").code == 3

@@ -53,6 +53,8 @@ class Interactions:
         # The requests that were sent, accepted or not, by the run's id and the request's number.
         self._sent: dict[str, dict[int, Reply]] = {}
         self._accepted: dict[str, dict[int, Reply]] = {}
+        # The unread requests that pass to the next run, by the alias and the request's number.
+        self._passed: dict[str, dict[int, Reply]] = {}
         # The version and the fields, by the run's id.
         self._published: dict[str, tuple[int, dict[str, Any]]] = {}
         self._ids: dict[int, str] = {}
@@ -91,10 +93,14 @@ class Interactions:
         if not run.has_requests:
             return
 
-        sent = self._sent.get(run.id, {})
         accepted = self._accepted.setdefault(run.id, {})
-        for number in [number for number in sent if stored_request(view, run.no, number) is not None]:
-            accepted.setdefault(number, sent.pop(number))
+        passed = self._passed.setdefault(run.alias, {})
+        for sent in (passed, self._sent.get(run.id, {})):
+            for number in [number for number in sent if stored_request(view, run.no, number) is not None]:
+                accepted.setdefault(number, sent.pop(number))
+        for answer in run.passing:
+            if answer.number in accepted:
+                passed[answer.number] = accepted.pop(answer.number)
         for number, reply in accepted.items():
             if reply.status != "pending":
                 continue
