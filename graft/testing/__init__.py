@@ -10,9 +10,10 @@ Names are loaded lazily, because pytest imports this package wherever Graft is i
 
 from __future__ import annotations
 
-import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+import graft.testing.inherited  # noqa: F401 - under pytest, this copies the environment before `conftest.py` runs
 
 if TYPE_CHECKING:
     from graft.app.simulation.other_flows import OtherRun
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
     from graft.testing.plans import FaultPlan, fault_plans
     from graft.testing.simulation import simulate
     from graft.testing.transport_contract import TransportContract
-
-# Under pytest, this precedes `conftest.py`. It tells the developer's variables from those that a test has set.
-_INHERITED_ENVIRONMENT = dict(os.environ)
 
 _MODULES = {
     "Approval": "graft.app.simulation.scripted_answers",

@@ -26,7 +26,7 @@ from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
 from graft.sim.flow.runs import SimulatedRun
 from graft.statuses import PARKED
-from graft.testing import _INHERITED_ENVIRONMENT
+from graft.testing.inherited import INHERITED_ENVIRONMENT
 
 
 class _Source(NamedTuple):
@@ -192,7 +192,7 @@ def play(
         deployed=deployed,
         seed=seed,
         allow_failed_runs=allow_failed_runs,
-        inherited=_INHERITED_ENVIRONMENT,
+        inherited=INHERITED_ENVIRONMENT,
     )
     world, result = play_flow(flow, options, caller)
     played_others = tuple(_played_run(None, world, result, run) for run in world.others.runs.values())

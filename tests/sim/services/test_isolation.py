@@ -10,6 +10,7 @@ import pytest
 import graft
 from graft.errors import GraftError, UsageError
 from graft.testing import fault_plans, plan_text, play, simulate
+from graft.testing.inherited import INHERITED_ENVIRONMENT
 from tests.support.matrices import release_except
 from tests.support.terminals import graft_process
 
@@ -43,7 +44,7 @@ def real_url(postgresql, tmp_path, monkeypatch):
     url = f"postgresql://graft@/postgres?host={postgresql}"
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SHOP_URL", url)
-    monkeypatch.setitem(graft.testing._INHERITED_ENVIRONMENT, "SHOP_URL", url)
+    monkeypatch.setitem(INHERITED_ENVIRONMENT, "SHOP_URL", url)
     monkeypatch.setenv("GRAFT_SIM_POSTGRESQL", url)  # This saves starting a server for each test.
     yield url
     with psycopg.connect(url) as database:
