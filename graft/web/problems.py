@@ -59,7 +59,8 @@ STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
     (errors.Unreachable, 503, "unreachable"),
     (errors.GraftError, 500, "internal"),
 )
-CONFLICT_CODES: Final = (errors.ErrorCode.SIGNAL_CLOSED,)  # instead of `conflict`, which a full mailbox keeps
+# These replace the code `conflict`, which a full mailbox keeps.
+CONFLICT_CODES: Final = (errors.ErrorCode.SIGNAL_CLOSED, errors.ErrorCode.ALIAS_FAILED)
 REJECTIONS: Final = {  # by `Rejected.reason`; any other is 503
     errors.NoRoom.REASON: 507,
     errors.TOO_OLD: 409,

@@ -272,7 +272,7 @@ async def test_a_flow_gets_the_replies_of_the_next_runs(site):
 def test_messages_pass_on_in_a_simulation():
     played = play(asks_three)
     assert played.result() == [2, 4, 6]
-    assert [[reply.result() for reply in run.replies] for run in played.runs] == [[2], [4], [6]]
+    assert [[reply.result() for reply in run.replies] for run in played.others] == [[2], [4], [6]]
 
 
 @flow

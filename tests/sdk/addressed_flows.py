@@ -42,6 +42,15 @@ async def collect(size: int, is_held: bool = False) -> list[int]:
     return items
 
 
+@flow
+async def double(is_held: bool = False) -> None:
+    """Answer one request, and leave the others to the next run."""
+    request = await anext(graft.requests("double", int))
+    if is_held:
+        await signal("go")
+    await request.reply(request.data * 2)
+
+
 class Language(enum.Enum):
     FRENCH = "fr"
 

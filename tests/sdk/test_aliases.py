@@ -6,6 +6,7 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -155,6 +156,34 @@ def test_a_signal_for_a_closed_run_starts_the_next_one(addressed):
 
 
 @pytest.mark.release
+@everywhere
+def test_every_request_gets_a_reply_although_each_run_reads_one(addressed):
+    async def main():
+        ask = partial(graft.arequest_with_start, addressed.double, "double", alias="a")
+        return await asyncio.gather(*map(ask, range(12)))
+
+    assert asyncio.run(main()) == [number * 2 for number in range(12)]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("addressed", ["directory"], indirect=True)
+def test_a_caller_resumes_the_run_to_which_its_request_has_passed(addressed):
+    first = graft.start(addressed.double, {"is_held": True}, alias="a")
+    for number in (1, 2):
+        with pytest.raises(TimeoutError):
+            graft.request_with_start(addressed.double, "double", number, alias="a", request_id=str(number), timeout=0)
+    first.signal("go")
+    until_sync(lambda: graft.get_run(alias="a").id != first.id)
+    second = graft.get_run(alias="a")
+    graft.shutdown()
+    assert is_interrupted(second)
+    with pytest.raises(TimeoutError):
+        first.request("double", 2, id="2", timeout=0)
+    assert not is_interrupted(second)
+    second.signal("go")
+    assert first.request("double", 2, id="2") == 4
+
+
 def test_a_signal_to_an_alias_does_not_block_the_loop_of_an_app():
     app = graft.App("blocked")
 

@@ -87,6 +87,16 @@ async def test_an_interrupted_approval_is_not_repeated_for_the_next_run(api, mon
     assert (statuses, response.json()["code"]) == ([204, 409], "outcome_unknown")
 
 
+@pytest.mark.release
+async def test_a_failed_run_blocks_its_alias(api):
+    (api.base / "web_failure.py").write_text(COUNTER.replace("return", "raise ValueError"))
+    await deploy(api, compile_flow(str(api.base / "web_failure.py")))
+    reply = await api.post_ok("/runs/@c/request", name="add", data=1, start={"flow": "counter"})
+    await api.engine.wait_end(reply.json()["run_id"])
+    response = await api.post("/flows/counter/runs", json={"alias": "c"})
+    assert (response.status_code, response.json()["code"]) == (409, "alias_failed")
+
+
 @pytest.mark.slow
 async def test_requests_and_a_closed_signal(api, monkeypatch):
     monkeypatch.setattr("graft.web.routes.operations.CLOSED_SECONDS", 0.01)

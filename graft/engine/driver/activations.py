@@ -22,6 +22,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine.calls import RENAMED_REPEAT_RULES, may_park, repeatable_calls
+from graft.engine.commands import RULES, rules_for
 from graft.engine.driver.state.answers import received_signal
 from graft.engine.driver.state.interaction import published_fields, receiver_of, stored_reply, stored_request
 from graft.engine.driver.state.param_history import declared_params, param_histories
@@ -384,9 +385,11 @@ class Activations:
 
     def _template(self, scope: Scope, data: msgspec.Raw) -> msgspec.Raw:
         """Validate a template, and return it with the settings of its flow and run."""
-        if self._values.rules < 10 and needed_version(decode_and_validate(bytes(data))) >= PEERS_SINCE:
+        rules = self._values.rules
+        needed = needed_version(decode_and_validate(bytes(data))) if rules < RULES else 0
+        if needed >= PEERS_SINCE and rules < rules_for(needed):
             raise InvalidAddition(
-                f"this step needs cluster version {PEERS_SINCE}\n"
+                f"this step needs cluster version {needed}\n"
                 "upgrade every member, run `graft member finalize-upgrade`, and then retry the run"
             )
         if self._depth(scope) >= MAX_DEPTH:
