@@ -72,7 +72,7 @@ async def retire_older_daemon(data: Path) -> None:
 
 async def _older_daemon(data: Path) -> LockOwner | None:
     """Return the owner of `data` if it is a daemon of an older release."""
-    while not {"daemon", "--detach"}.isdisjoint(owner_command(os.fspath(data))):
+    while _is_daemon(owner_command(os.fspath(data))):
         daemon = read_lock_owner(data / LOCK)
         with suppress(Unreachable):  # It is starting, stopping or busy.
             async with open_owner(data) as client:
@@ -80,6 +80,10 @@ async def _older_daemon(data: Path) -> LockOwner | None:
             return daemon if _numbers(version) < _numbers(__version__) else None
         await trio.sleep(POLL_SECONDS)
     return None
+
+
+def _is_daemon(command: list[str]) -> bool:
+    return command[:1] == ["daemon"] or "--detach" in command
 
 
 def _numbers(version: str) -> list[int]:
