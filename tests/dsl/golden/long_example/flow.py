@@ -24,7 +24,7 @@ from graft import (
 
 quote = task(cache="1d")(pricing.quote)
 declined = task(ends="failed")(mail.declined)
-handover = task(effect="once", retry=Retry(2, on=[carrier.Refused]), check=carrier.was_handed_over)(carrier.handover)
+handover = task(effect="once", retry=Retry(2, on=["python.Refused"]), check=carrier.was_handed_over)(carrier.handover)
 summary = task(timeout="1m")(mail.summary)
 
 PAY = "https://pay.example.com/v1"
