@@ -66,3 +66,8 @@ class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]
 
     def refuse(self, problem: str, hint: str) -> NoReturn:
         running_loop().refuse(problem, hint)
+
+    def refuse_options(self, problem: str, hint: str) -> NoReturn:
+        from graft.async_flows.calls import refuse_options
+
+        refuse_options(problem, hint)

@@ -6,22 +6,21 @@ awaitable that starts it (`steps`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import Any, Final, NoReturn
 
 from graft.async_flows.current import running_loop
 from graft.async_flows.maps import Map
+from graft.async_flows.replay.divergence import InvalidOptions
 from graft.async_flows.signals import SignalWait
 from graft.async_flows.signatures import parameters_of, split_call, split_keywords
-from graft.async_flows.specs import BuiltIn, StepSpec
+from graft.async_flows.specs import MAP_OPTIONS, BuiltIn, StepSpec
 from graft.async_flows.steps import Step, prepare_call
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python.methods import method_refusal, needs_instance
 from graft_dsl.python.recording import MAY_CHANGE
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
-
-MAP_OPTIONS: Final = ("max_parallel", "tolerate")
 
 # The step options that an async flow does not have, and their alternatives.
 _PYTHON_INSTEAD: Final = {
@@ -42,8 +41,9 @@ def call_task(task: Task[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any
     arguments, options = split_call(task.function, args, kwargs)
     spec = StepSpec(task.step_name, task, options)
     spec.add_arguments(arguments)
-    declared = [key for key in task.options() if key not in MAP_OPTIONS]
-    return create_step(spec, declared)
+    for problem, hint in option_refusals(task.options(), is_declared=True):
+        refuse_options(problem, hint)
+    return create_step(spec)
 
 
 def call_flow(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Step:
@@ -63,13 +63,12 @@ def call_builtin(verb: Callable[..., Planned[Any]], name: str, payload: Any, key
     return create_step(StepSpec(name, BuiltIn(verb, snapshot(payload)), options))
 
 
-def create_step(spec: StepSpec, declared: Iterable[str] = ()) -> Step:
-    """Return the awaitable for a step. `declared` has the options of its task's decorator."""
+def create_step(spec: StepSpec) -> Step:
+    """Return the awaitable for a step."""
     loop = running_loop()
     spec.name = sanitize_name(str(spec.options.pop("name", spec.name)))
-    for key in (*spec.options, *declared):
-        if key in _PYTHON_INSTEAD:
-            loop.refuse(f"a step of an async flow cannot have `{key}`", _PYTHON_INSTEAD[key])
+    for problem, hint in option_refusals(spec.options, is_declared=False):
+        refuse_options(problem, hint)
     _take_may_change(spec)
     if spec.options:
         # The step is compiled later, when the flow may have changed a list or a dict among the options.
@@ -78,6 +77,34 @@ def create_step(spec: StepSpec, declared: Iterable[str] = ()) -> Step:
     if spec.is_signal:
         return SignalWait(loop, call)
     return Step(loop, call)
+
+
+def option_refusals(options: Mapping[str, Any], *, is_declared: bool) -> Iterator[tuple[str, str]]:
+    """Yield a problem and a hint for each invalid option that the compiler would not report.
+
+    The options of a decorator or a map (`is_declared`) may include `MAP_OPTIONS`.
+    """
+    for key, value in options.items():
+        if key in _PYTHON_INSTEAD and not (is_declared and key in MAP_OPTIONS):
+            yield f"a step of an async flow cannot have `{key}`", _PYTHON_INSTEAD[key]
+        elif key == "max_parallel" and value is not None and (type(value) is not int or value < 1):
+            yield f"invalid `max_parallel`: {value!r}", "use a positive integer"
+        elif key == "tolerate" and not (type(value) is int or _is_percentage(value)):
+            yield f"invalid `tolerate`: {value!r}", 'use a number of items, or a percentage such as "10%"'
+        elif key == MAY_CHANGE and type(value) is not bool:
+            yield f"invalid `{MAY_CHANGE}`: {value!r:.80}", "use True or False"
+
+
+def _is_percentage(value: object) -> bool:
+    return isinstance(value, str) and value.endswith("%") and value[:-1].isdigit()
+
+
+def refuse_options(problem: str, hint: str) -> NoReturn:
+    """Park the running flow, even if it catches the exception."""
+    loop = running_loop()
+    error = InvalidOptions(f"{loop.user_line()}: {problem}", hint=hint)
+    loop.fail(error)
+    raise error
 
 
 def _take_may_change(spec: StepSpec) -> None:
@@ -89,14 +116,11 @@ def _take_may_change(spec: StepSpec) -> None:
     spec.options.pop(MAY_CHANGE, None)
     if may_change is False:
         return
-    loop = running_loop()
-    if may_change is not True:
-        loop.refuse(f"invalid `{MAY_CHANGE}`: {may_change!r:.80}", "use True or False")
     hint = "to change such a call while runs need it, use `graft.patched`"
     if not isinstance(spec.target, Task):
-        loop.refuse(f"`{spec.name}` cannot have `{MAY_CHANGE}`, which is only for tasks and inline steps", hint)
+        refuse_options(f"`{spec.name}` cannot have `{MAY_CHANGE}`, which is only for tasks and inline steps", hint)
     if options.get("effect") == "once":
-        loop.refuse(f"the `once` step `{spec.name}` cannot have `{MAY_CHANGE}`", hint)
+        refuse_options(f"the `once` step `{spec.name}` cannot have `{MAY_CHANGE}`", hint)
     spec.arguments_may_change = True
 
 
@@ -109,13 +133,10 @@ def call_map(
     """Create a step for each item, and return the awaitable for all of them."""
     loop = running_loop()
     options = _pop_map_options(target, kwargs)
+    for problem, hint in option_refusals(options, is_declared=True):
+        refuse_options(problem, hint)
     max_parallel = options.get("max_parallel")
-    if max_parallel is not None and (type(max_parallel) is not int or max_parallel < 1):
-        loop.refuse(f"invalid `max_parallel`: {max_parallel!r}", "use a positive integer")
     tolerate = options.get("tolerate", 0)
-    is_percentage = isinstance(tolerate, str) and tolerate.endswith("%") and tolerate[:-1].isdigit()
-    if not (type(tolerate) is int or is_percentage):
-        loop.refuse(f"invalid `tolerate`: {tolerate!r}", 'use a number of items, or a percentage such as "10%"')
     if isinstance(items, (str, bytes)):
         loop.refuse("`.map()` requires a list or a dict, not a string", "put the string in a list, or split it")
 
@@ -126,7 +147,7 @@ def call_map(
             steps[key] = call_task(target, (item, *args), dict(kwargs))
         else:
             steps[key] = call_flow(target, (item, *args), dict(kwargs))
-    if is_percentage:
+    if _is_percentage(tolerate):
         tolerate = len(steps) * int(tolerate[:-1]) // 100
     return Map(
         loop, _step_name(target), steps, max_parallel or len(steps), tolerate, is_dict=isinstance(items, Mapping)

@@ -25,7 +25,7 @@ from graft.async_flows.guards import guarding
 from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import LoopTimer
 from graft.async_flows.replay.check import ReplayCheck
-from graft.async_flows.replay.divergence import Diverged
+from graft.async_flows.replay.divergence import Diverged, InvalidOptions
 from graft.async_flows.reports import Report
 from graft.async_flows.services import Services
 from graft.async_flows.specs import Closure
@@ -233,6 +233,8 @@ class Execution:
                 return reports.suspend(header, loop, self._run, self._events.conversions, limit)
             except GraftError as error:
                 loop.fatal_error = error
+        if isinstance(loop.fatal_error, InvalidOptions):
+            raise loop.fatal_error
         # Only the warnings of the last activation appear in the run's summary, so this one is repeated.
         if failure := self._run.describe_failed_task():
             loop.services.warn(f"{failure}, and the flow has never awaited it")

@@ -15,8 +15,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final, TypeVar, cast, overload
 from uuid import UUID
 
-from graft.async_flows.calls import create_step
-from graft.async_flows.current import running_loop
+from graft.async_flows.calls import create_step, refuse_options
 from graft.async_flows.specs import Closure, StepSpec
 from graft.errors import UsageError
 from graft.import_aliases import keep_released_names
@@ -69,7 +68,7 @@ def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **optio
         spec.add_arguments({"key": key})
     for option in _REFUSED_OPTIONS:
         if option in options:
-            running_loop().refuse(f"an inline step cannot have `{option}`", "move the function into a `@task`")
+            refuse_options(f"an inline step cannot have `{option}`", "move the function into a `@task`")
     return create_step(spec)
 
 

@@ -16,6 +16,7 @@ from graft.async_flows.exceptions import FlowError, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.peers.recording import describe_operation
 from graft.async_flows.pending import StepCall
+from graft.async_flows.replay.divergence import InvalidOptions
 from graft.async_flows.services import Services
 from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop, digest_of
@@ -59,6 +60,8 @@ def suspend(header: Activation, loop: StepLoop, run: FlowRun, conversions: Conve
         try:
             template, table = _describe(call, loop.services)
             arguments = loop.services.pack(table | call.marks)
+        except InvalidOptions as error:
+            raise InvalidOptions(f"{call.line}: {error.message}", hint=error.hint) from None
         except GraftError as error:
             raise FlowError(f"{call.line}: {error.message}", hint=error.hint) from None
         digest = digest_of(template)

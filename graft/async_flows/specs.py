@@ -28,6 +28,9 @@ UNDO_PREFIX: Final = "undo."  # of the names of an undo's arguments
 DERIVED_PREFIX: Final = "derived."
 """The prefix of the stored arguments that were computed when a call was recorded. They do not identify the call."""
 
+# The options that apply to a map, and not to its steps.
+MAP_OPTIONS: Final = ("max_parallel", "tolerate")
+
 # The options that say how a step runs, and not what it does. An upgrade may change them.
 _POLICIES: Final = frozenset(
     {"retry", "timeout", "total_timeout", "queue_timeout", "heartbeat", "cache", "priority", "uses", "doc", "labels"}

@@ -21,9 +21,10 @@ from msgspec.structs import replace
 from graft.app.flows.python_flows import build_in_process, inspection, python_target
 from graft.async_flows.computed_durations import with_expired_timeouts, with_valid_durations
 from graft.async_flows.interaction import receive
+from graft.async_flows.replay.divergence import InvalidOptions
 from graft.async_flows.signatures import parameters_of
-from graft.async_flows.specs import UNDO_PREFIX, BuiltIn, PeerCall, StepSpec, fingerprint
-from graft.errors import InvalidFlow, UsageError
+from graft.async_flows.specs import MAP_OPTIONS, UNDO_PREFIX, BuiltIn, PeerCall, StepSpec, fingerprint
+from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, decode, encode
 from graft.plan.actions import FlowAction, PythonAction, WaitAction
@@ -38,6 +39,7 @@ from graft.usercode.param_validators import ParamValidator
 from graft.usercode.signatures import resolved_signature, signature
 from graft_dsl.compiler import Compiled, compile_documents
 from graft_dsl.diagnostics import Diagnostic
+from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python import expression, secret
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.locations import WrittenDocument
@@ -50,7 +52,11 @@ from graft_dsl.python.task_defaults import differing_defaults
 
 INHERITED_KEYS: Final = ("resources", "secrets", "defaults", "include")  # of the flow, which its steps refer to
 MAX_CACHED: Final = 1024  # templates
+UNKNOWN_KEY: Final = "GR010"
 _ANY_ARGUMENTS: Final = Signature((), None, accepts_any=True)
+
+OPTION_ERRORS: Final = frozenset(f"GR{number:03}" for number in (10, 12, 13, 14, 15, 17, 19, 20, 22, 27, 28, 30, 33))
+"""The compiler's errors about the name or the value of an option, which is then invalid in every flow and call."""
 
 Secrets = Mapping[str, Mapping[str, str]]
 """The sources of the secrets that a flow has declared, by name."""
@@ -111,7 +117,7 @@ def template_of(
 
     `app_name` is that of the run's app. A simulation has it without `app`. `warn` gets the warnings about the step.
     """
-    keys = {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
+    keys = _inherited_keys(flow)
     inherited = {key: option.value for key, option in keys.items()}
     entry = _cache_entry(
         version_of(spec.target.verb if isinstance(spec.target, BuiltIn) else spec.target),
@@ -133,6 +139,17 @@ def template_of(
     for warning in entry.warnings:
         warn(warning)
     return entry.template
+
+
+def _inherited_keys(flow: FlowFunction) -> dict[str, Argument]:
+    return {key: option for key, option in flow.keys.items() if key in INHERITED_KEYS}
+
+
+def compile_call(flow: FlowFunction, task: Task[..., Any], base: Path) -> Plan:
+    """Compile a call without arguments, to check the task's own options. Raises Misuse, InvalidFlow or UsageError."""
+    spec = StepSpec(sanitize_name(task.function.__name__), task, {})
+    compilation = _Compilation(spec, base, None, None, "")
+    return Context().run(compilation.compile_declaration, flow, _inherited_keys(flow), {}).plan
 
 
 def version_of(target: object) -> Hashable:
@@ -206,10 +223,10 @@ class _Compilation:
         self.warnings: list[str] = []
 
     def compile(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Plan:
-        """Return the template. `keys` has the settings that it inherits from `flow`. Raises UsageError."""
+        """Return the template. `keys` has the settings that it inherits from `flow`. Raises GraftError."""
         spec = self._spec
         try:
-            compiled = self._compile_declaration(flow, keys, secrets)
+            compiled = self.compile_declaration(flow, keys, secrets)
         except Misuse as error:
             raise UsageError(str(error), hint=error.suggestion) from None
         except InvalidFlow as error:
@@ -225,14 +242,17 @@ class _Compilation:
         root = evolve(plan.root, nodes=(node,), outputs=None)
         plan = evolve(plan, blocks=(root, *plan.blocks[1:]))
         if self._app is not None:
-            self._app.check_plan(plan)
+            try:
+                self._app.check_plan(plan)
+            except UsageError as error:
+                raise InvalidOptions(error.message, hint=error.hint) from None
         if self._recorder is not None:
             # The simulated members were set up before these needs were known.
             plan = evolve(plan, blocks=tuple(map(placed_anywhere, plan.blocks)))
             self._recorder.compiled(plan, compiled.simulation, spec.options.get("returns"))
         return plan
 
-    def _compile_declaration(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Compiled:
+    def compile_declaration(self, flow: FlowFunction, keys: dict[str, Argument], secrets: Secrets) -> Compiled:
         # The stub has the flow's globals, in which the compiler looks up the names in annotations.
         function = FunctionType(_empty.__code__, inspect.unwrap(flow.function).__globals__, "call")
         recorded = Recording(FlowFunction(function, keys), {})
@@ -240,6 +260,8 @@ class _Compilation:
         for name, source in secrets.items():
             secret(name, **source)
         _declare(with_valid_durations(self._spec))
+        for key in MAP_OPTIONS:
+            recorded.root.nodes[0].keys.pop(key, None)
         hooks = evolve(self._inspection, target_of=self._target_of, signature_of=self._signature_of_function)
         target = self._spec.target
         if isinstance(target, FlowFunction) and target.is_async:
@@ -311,16 +333,16 @@ class _Compilation:
         }
 
     def _check_undo(self, undo: Node | None) -> None:
-        """Raise UsageError if an undo lacks a required argument."""
+        """Raise InvalidOptions if an undo lacks a required argument."""
         target, unfilled = self._unfilled(undo)
         for name, is_required in unfilled.items():
             if is_required:
                 function = self._functions[target].__name__
                 hint = f"an undo does not get the arguments of its step, so pass them: `.undo({function}, {name}=…)`"
-                raise UsageError(f"the undo `{function}` needs the argument `{name}`", hint=hint)
+                raise InvalidOptions(f"the undo `{function}` needs the argument `{name}`", hint=hint)
 
     def _complete_check(self, node: Node) -> Node | None:
-        """Return a step's check with the step's arguments that it names. Raises UsageError if it needs others."""
+        """Return a step's check with the step's arguments that it names. Raises InvalidOptions if it needs others."""
         target, unfilled = self._unfilled(node.check)
         if node.check is None or not unfilled:
             return node.check
@@ -336,14 +358,14 @@ class _Compilation:
             if task is None or name not in parameters_of(task).names:
                 if is_required:
                     problem = f"`{function.__name__}` needs the argument `{name}`, which `{spec.name}` lacks"
-                    raise UsageError(problem, hint="a check can name the step's own parameters and `ctx`")
+                    raise InvalidOptions(problem, hint="a check can name the step's own parameters and `ctx`")
             elif _uses_default(task, name, has_positional="0" in spec.trees()):
                 omitted.append(name)
             else:
                 problem = f"the check `{function.__name__}` cannot get the argument `{name}` of `{spec.name}`"
                 hint = "pass it to the task by keyword"
                 if is_required:
-                    raise UsageError(problem, hint=hint)
+                    raise InvalidOptions(problem, hint=hint)
                 self.warnings.append(f"{problem}: {hint}")
         if task is None or not isinstance(node.action, PythonAction):
             return check
@@ -388,14 +410,17 @@ def refuse_sub_flow(name: str, directory: Path) -> tuple[dict[str, WrittenDocume
     raise UsageError(f"in an app, a flow file cannot call the Python flow {name}", hint="call it from Python")
 
 
-def _invalid_step(spec: StepSpec, error: InvalidFlow) -> UsageError:
+def _invalid_step(spec: StepSpec, error: InvalidFlow) -> GraftError:
     first = next(item for item in error.diagnostics if isinstance(item, Diagnostic) and item.severity == "error")
     message = f"invalid step `{spec.name}`: {first.message}"
     if first.wanted:
         message += f"; expected {first.wanted}"
+    # A task is compiled without its arguments. In other steps, the cause may be the run's data, such as a URL.
+    is_option = isinstance(spec.target, Task) or first.code in (OPTION_ERRORS if spec.is_sub_flow else {UNKNOWN_KEY})
+    error_class = InvalidOptions if is_option else UsageError
     if unset := [key for key, value in spec.options.items() if value is None and f"`{key}`" in first.message]:
-        return UsageError(f"invalid step `{spec.name}`: `{unset[0]}` is None", hint="omit the option instead")
-    return UsageError(message, hint=first.suggestion)
+        return error_class(f"invalid step `{spec.name}`: `{unset[0]}` is None", hint="omit the option instead")
+    return error_class(message, hint=first.suggestion)
 
 
 def placed_anywhere(block: Block) -> Block:

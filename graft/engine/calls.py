@@ -89,6 +89,10 @@ PARKING_RULES: Final = 11
 """The rules from which an exception can park a run, and a parked function records that its cleanup was skipped."""
 LAST_CANCEL_RULES: Final = 11
 """The rules from which a wait returns its signal even if the function cancels it in its last activation."""
+PARKED_CALLEE_RULES: Final = 11
+"""From these rules on, a flow that another has called or started parks even if its code cannot make its first call.
+Failing it would undo the caller's steps."""
+
 SET_ASIDE_RULES: Final = 11
 """The rules from which the signals that a function sets aside are recorded as discarded."""
 
@@ -273,7 +277,9 @@ def _give_up(s: State, scope: Scope, step: Step, command: AttemptSettled) -> Non
     if step.release and scope.status != "running" and s.scopes[scope.run, 0].outcome == "cancelled":
         _cancel_without_cleanup(s, scope, step)
         return
-    if scope.status != "running" or not (s.journal_of(scope).calls or scope.parking):
+    has_caller = scope.no != 0 or bool(s.run_of(scope).starter)
+    protects_caller = has_caller and error.type == REPLAY and s.meta.rules >= PARKED_CALLEE_RULES
+    if scope.status != "running" or not (s.journal_of(scope).calls or scope.parking or protects_caller):
         reason = f"{error.type}: {error.title}"
         steps.finish(s, step, "failed", reason[:MAX_REASON], error=error)
         return

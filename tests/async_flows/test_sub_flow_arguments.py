@@ -123,3 +123,22 @@ async def test_the_undo_of_a_sub_flow_can_take_a_secret(local, monkeypatch):
     monkeypatch.setenv("TOKEN", "confidential")
     await local.fail(undoes_with_a_secret)
     assert probe.calls == [1, len("confidential")]
+
+
+@task(retries=3)
+def misspelt() -> None: ...
+
+
+@flow
+async def starts_with_an_invalid_option():
+    await misspelt()
+
+
+@flow
+async def calls_a_flawed_flow():
+    await starts_with_an_invalid_option.using(name="child")()
+
+
+async def test_an_invalid_option_in_the_first_call_of_a_sub_flow_does_not_fail_its_caller(local):
+    await local.start(calls_a_flawed_flow)
+    assert "`retries`" in (await local.reach("child/flow", reason="gave up")).error.title

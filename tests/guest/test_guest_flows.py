@@ -93,7 +93,7 @@ def test_every_kind_of_step_runs_here_inside_around_step():
 def logged_failures(caplog, order, way):
     """Run a flow that fails, and return the levels and titles of Graft's records."""
     caplog.clear()
-    with pytest.raises(graft.RunBlocked if way == "undo" else RunFailed):
+    with pytest.raises(graft.RunBlocked if way in ("undo", "executor") else RunFailed):
         graft.run(order, {"way": way})
     records = [record for record in caplog.records if record.name == "graft.app"]
     return [(record.levelno, record.args["title"]) for record in records]

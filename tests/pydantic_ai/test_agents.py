@@ -381,7 +381,11 @@ async def test_concurrent_waits_have_their_own_tokens(local, eviction):
 )
 async def test_invalid_options_are_refused(local, metadata, title):
     scripted(("tool", {})).tool_plain(name="tool", metadata={"graft": metadata})(lambda: 1)
-    assert title in (await local.fail(ask)).title
+    if isinstance(metadata, dict):
+        await local.start(ask)
+        assert title in (await local.reach("flow", reason="gave up")).error.title
+    else:
+        assert title in (await local.fail(ask)).title
 
 
 def test_outside_a_flow_the_agent_runs_as_usual():

@@ -21,6 +21,7 @@ FLOW_KEYS: Final = tuple(
 """The top-level keys that `@flow` accepts. The rest are derived from the function."""
 
 HINTS_BY_HINT: Final[dict[str, tuple[str, str]]] = {
+    "GR010": ("the table header", 'name the step where it is called: `.using(name="…")`'),
     "GR018": ("[", "pass another name as the first argument or `name=…`"),
     "GR019": ("[nodes", 'call a task, `shell("…")` or another step in the function'),
     "GR123": ("use `default(", "use `fn.default(step, fallback)`, or `default(…)` in an expression that is a string"),

@@ -5,10 +5,11 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NoReturn, TypedDict
 
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.references import Misuse
+from graft_dsl.python.runtime import get_runtime
 from graft_dsl.suggest import closest
 
 Duration = str | float | timedelta
@@ -124,8 +125,14 @@ def _keyword_of(option: str, params: Collection[str]) -> str:
             hint = "pass the function's arguments in the call that follows: `.using(timeout=…)(x)`"
         else:
             hint = f"did you mean `{guess}`?"
-        raise TypeError(f"`using()` got the unknown step option `{option}`; {hint}")
+        _refuse(f"`using()` got the unknown step option `{option}`", hint)
     keyword = f"{option.rstrip('_')}_"
     if keyword in params:
-        raise TypeError(f"`using()` cannot set `{option}`, because `{keyword}` is a parameter; rename that parameter")
+        _refuse(f"`using()` cannot set `{option}`, because `{keyword}` is a parameter", "rename that parameter")
     return keyword
+
+
+def _refuse(problem: str, hint: str) -> NoReturn:
+    if in_async_flow():
+        get_runtime().refuse_options(problem, hint)
+    raise TypeError(f"{problem}; {hint}")

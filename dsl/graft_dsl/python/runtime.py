@@ -66,6 +66,9 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
     def refuse(self, problem: str, hint: str) -> NoReturn:
         """Fail the flow, whether or not it catches the exception that this raises."""
 
+    def refuse_options(self, problem: str, hint: str) -> NoReturn:
+        """Park the run because of a step's options, whether or not the flow catches the exception."""
+
 
 @cache
 def get_runtime() -> Runtime[Never, Never, Never, Never]:

@@ -410,7 +410,7 @@ class Task(Generic[P, R]):
             **options: The step's `name`, and options such as `timeout`, `retry` and `max_parallel`.
 
         Raises:
-            TypeError: If an option is unknown.
+            TypeError: If an option is unknown. In an async flow, the run parks instead.
 
         Example::
 

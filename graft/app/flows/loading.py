@@ -13,7 +13,8 @@ from graft.app.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
 from graft.app.flows.app_flows import AppFlow, describe_app_flow
 from graft.app.flows.flow_environments import check_subflow_headers, flow_environment
 from graft.app.flows.python_flows import build, flow_builder, lazy_inspector, python_target
-from graft.errors import UsageError
+from graft.errors import InvalidFlow, UsageError
+from graft.plan.calls import is_async
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from graft.usercode.forked_resolver import ForkedResolver
     from graft_dsl import Compiled
     from graft_dsl.declarations import FlowDecl
+    from graft_dsl.diagnostics import Diagnostic
     from graft_dsl.reader.sim_override import SimOverride
 
 DEFAULT_NAME = "flow.toml"  # used when FLOW is a directory
@@ -71,6 +73,7 @@ def compile_flow(
     allow_outside: bool = False,
     imported: list[Path] | None = None,
     on_app_flow: Callable[[AppFlow], None] | None = None,
+    check_tasks: Callable[[Path, str], list[Diagnostic]] | None = None,
 ) -> Compiled:
     """Compile the flow that `target` names.
 
@@ -81,6 +84,8 @@ def compile_flow(
         allow_outside: Allow including files from outside the project.
         imported: A list to which to add the files of the project's modules that compiling imported.
         on_app_flow: Receives the form in which to submit the flow, if it belongs to an app.
+        check_tasks: Finds the problems of an async flow's tasks, given its directory and its module. It is called in
+            the process that has imported them.
 
     Raises:
         UsageError: The file is missing or unreadable.
@@ -112,11 +117,22 @@ def compile_flow(
             raise read_error(path, error) from error
         if imported is not None and _has_python(compiled.plan):
             imported += _imported_files(apart())
+        if check_tasks is not None and any(map(is_async, compiled.plan.blocks)):
+            module = "" if python_flow is None else python_flow.module
+            problems = apart().call(check_tasks, compiled.base, module, description="checking its tasks")
+            compiled = with_diagnostics(compiled, problems)
         if on_app_flow is not None and python_flow is not None and compiled.app:
             on_app_flow(describe_app_flow(python_flow, compiled.plan.name, apart()))
     if resolve_python:
         check_subflow_headers(_subflow_files(compiled.declared), file, environment())
     return compiled
+
+
+def with_diagnostics(compiled: Compiled, diagnostics: list[Diagnostic]) -> Compiled:
+    """Add warnings to a compiled flow. Raises InvalidFlow if there is an error among them."""
+    if any(diagnostic.severity == "error" for diagnostic in diagnostics):
+        raise InvalidFlow(f"the flow {compiled.plan.name} has errors", tuple(diagnostics))
+    return evolve(compiled, warnings=(*compiled.warnings, *diagnostics))
 
 
 def _has_python(plan: Plan) -> bool:

@@ -39,6 +39,13 @@ class Diverged(GraftError):
     needs_details = False
 
 
+class InvalidOptions(Diverged):
+    """A step has invalid options. Only other code can fix that, so the run parks as if it had diverged.
+
+    Failing it instead would undo its finished steps because of a typo.
+    """
+
+
 def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: set[int], *, is_edited: bool) -> Diverged:
     """Return the error for a function that did `recorded` earlier, and does `replayed` now."""
     message = f"the flow does not match its history: earlier, {recorded}; now, {replayed}"

@@ -11,7 +11,7 @@ import click
 
 from graft.api import exit_codes
 from graft.app.flows.executors import executor_warnings
-from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings
+from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings, with_diagnostics
 from graft.app.flows.python_flows import PythonTarget, lazy_inspector, python_target
 from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.cli.options.common import outside_option
@@ -22,12 +22,15 @@ from graft.plan.calls import is_async
 from graft.plan.validators import without_validators
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from graft.api.inspection import RunCheck
     from graft.api.protocol import Service
     from graft.app.location import Location
     from graft.guest.app import App
     from graft.plan import Plan
     from graft_dsl import Compiled
+    from graft_dsl.diagnostics import Diagnostic
 
 NO_SUCH_FLOW: Final = "GR604"
 RAISED: Final = "GR601"  # importing the module raised an exception
@@ -71,7 +74,12 @@ def command(
 def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
     """Compile a flow in another process or, if that finds another kind of object, import an app into this one."""
     try:
-        return compile_flow(target, resolve_python=not no_python, allow_outside=allow_outside)
+        return compile_flow(
+            target,
+            resolve_python=not no_python,
+            allow_outside=allow_outside,
+            check_tasks=None if no_python else _check_tasks,
+        )
     except InvalidFlow as error:
         named = python_target(target)
         codes = [getattr(diagnostic, "code", None) for diagnostic in error.diagnostics]
@@ -93,6 +101,12 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         if isinstance(subject, App):
             return subject
         raise
+
+
+def _check_tasks(base: Path, module: str) -> list[Diagnostic]:
+    from graft.guest.task_checks import check_imported_tasks  # lazy: a DAG does not need the async runtime
+
+    return check_imported_tasks(base, module)
 
 
 def _names_app(target: PythonTarget) -> bool:
@@ -125,6 +139,9 @@ def _compiled_flows(target: str, subject: Compiled | App | None) -> list[tuple[s
     with redirect_stdout(sys.stderr):
         flows = [(f"{target}: {name}", compile_object(flow)) for name, flow in subject.flows.items()]
         subject.offer()
+        problems = _check_tasks(subject.directory, next(iter(subject.flows.values())).function.__module__)
+    name, first = flows[0]
+    flows[0] = (name, with_diagnostics(first, problems))
     return flows
 
 
