@@ -97,6 +97,7 @@ class Signal:
     name: str = field(converter=signal_text)
     data: Any = None
     id: str = ""
+    changed_fields: Sequence[str] = field(default=(), kw_only=True)  # as in `graft.api.starts.Message`
 
 
 @frozen
@@ -107,6 +108,7 @@ class Request:
     name: str
     data: Any = None
     id: str = ""
+    changed_fields: Sequence[str] = field(default=(), kw_only=True)  # as in `graft.api.starts.Message`
 
 
 @frozen

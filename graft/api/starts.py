@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +24,15 @@ class Message:
         data: Its payload, as JSON data.
         id: An idempotency key. The reply to a request is read by it.
         is_request: False for a signal.
+        changed_fields: The fields of the payload's classes that differ from their defaults, as `module:Class.field`.
+            The run of an app waits for a release that has them.
     """
 
     name: str
     data: Any = None
     id: str = ""
     is_request: bool = False
+    changed_fields: Sequence[str] = ()
 
 
 @frozen

@@ -26,8 +26,10 @@ from graft.async_flows.values.received import Restored, watching
 from graft.async_flows.values.seen_classes import SeenClasses
 from graft.plan import ErrorRecord
 from graft.plan.calls import PageEntry, ReceivedSignal
+from graft.plan.defaults import CHANGED
+from graft.plan.tags import tag_body
 from graft.statuses import NO_ANSWER
-from graft.usercode.typed_arguments import convert_result
+from graft.usercode.typed_arguments import check_changed_fields, convert_result
 from graft.values import CodecError, Decoder
 from graft.values.encoding import has_part
 from graft.values.subclasses import is_subclass_without_codec
@@ -159,13 +161,23 @@ class EventDecoder:
             return self._record_conversion(call, result)
         return result
 
-    # Messages. A validator may raise anything, and no sender's data may stop the run.
+    # Messages. A validator may raise anything, and invalid data must not stop the run.
+
+    def _payload(self, spec: StepSpec, entry: PageEntry) -> Any:
+        """Return the JSON of a message. Raises ClassChanged if it needs another release of the app."""
+        body = tag_body(entry.value)
+        if body is None or CHANGED not in body:
+            return entry.value
+        if spec.has_python_type:
+            check_changed_fields(spec.options["returns"], body, may_have_moved=False)
+        return body["value"]
 
     def _request(self, call: AwaitedCall, entry: PageEntry) -> ReceivedRequest:
         if entry.converted is not None:
             return ReceivedRequest(entry.request_id, self._decoder.decode(entry.converted))
+        payload = self._payload(call.spec, entry)
         try:
-            data = self._restore(call.spec, entry.value)
+            data = self._restore(call.spec, payload)
         except Exception as error:
             problem = str(error) or type(error).__name__
             return ReceivedRequest(entry.request_id, None, problem[:MAX_PROBLEM].encode(errors="replace").decode())
@@ -178,8 +190,9 @@ class EventDecoder:
         # A class has the last word on its payload, since pydantic accepts more than the plan's type does.
         problem = "" if call.spec.has_python_type else signal.mismatch
         if not problem:
+            payload = self._payload(call.spec, entry)
             try:
-                data = self._restore(call.spec, entry.value)
+                data = self._restore(call.spec, payload)
             except Exception as error:
                 problem = " ".join(str(error).split()) or type(error).__name__
             else:

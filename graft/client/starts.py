@@ -187,7 +187,11 @@ def retention_message(retention: RunRetention | None) -> pb.Retention | None:
 def _start_message(message: Message) -> pb.StartMessage:
     id = message.id or secrets.token_hex(8)  # so that a resent start does not deliver it twice
     return pb.StartMessage(
-        name=message.name, data=msgspec.json.encode(message.data), id=id, is_request=message.is_request
+        name=message.name,
+        data=msgspec.json.encode(message.data),
+        id=id,
+        is_request=message.is_request,
+        changed_fields=message.changed_fields,
     )
 
 

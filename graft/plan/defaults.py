@@ -7,8 +7,8 @@ that it lacks only if that holds its default. Only the writer knows the default,
 ==========================  ============================================================================================
 An exact record             Its tag lists the fields under `DEFAULTS`.
 The arguments of a call     Their digest identifies the call, so the marks move to the argument `DEFAULTS_ARGUMENT`.
-A param that is JSON        A type hint around it lists the *other* fields under `CHANGED`, by class.
-A message that a flow sent  The argument `PATHS_ARGUMENT` has the paths of the fields.
+A param or message in JSON  A type hint around it lists the *other* fields under `CHANGED`, as `module:Class.field`.
+A call that sends one       `PATHS_ARGUMENT` has the paths of the fields, and `CHANGED_ARGUMENT` the receiver's list.
 The summary of a param      A tab precedes each such key. The leader compares starts without reading a blob.
 ==========================  ============================================================================================
 
@@ -28,6 +28,7 @@ DEFAULTS: Final = "defaults"
 CHANGED: Final = "changed"
 DEFAULTS_ARGUMENT: Final = "derived.defaults"
 PATHS_ARGUMENT: Final = "derived.default_paths"
+CHANGED_ARGUMENT: Final = "derived.changed"
 RECORD_CODECS: Final = ("record", "namedtuple", "pydantic.model")
 
 FieldPath = tuple[str | int, ...]
@@ -88,12 +89,10 @@ def _fields_of(body: Body) -> Mapping[str, Any]:
     return body["value"] if type(body["value"]) is dict else {}
 
 
-def with_changed_fields(stored: Any, changed: Mapping[str, list[str]]) -> Any:
-    """Put a hint around a JSON form that lists, by class, the fields that do not hold a default."""
-    if not changed:
-        return stored
+def with_changed_fields(stored: Any, changed: Collection[str]) -> Any:
+    """Put a hint around a JSON form that lists the fields that do not hold a default."""
     # No annotation narrows to `object`, so an earlier version of Graft converts the value as if it had no hint.
-    return make_tag(HINT, type="builtins:object", value=stored, **{CHANGED: changed})
+    return make_tag(HINT, type="builtins:object", value=stored, **{CHANGED: list(changed)})
 
 
 # Plain JSON

@@ -22,6 +22,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.calls import signal_text
 from graft.plan.peers import ALIAS_PREFIX
+from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.runtime import get_runtime
@@ -118,4 +119,4 @@ def message_of(name: str | UUID, data: Any, id: str | None, *, is_request: bool)
         msgspec.json.encode(payload)
     except ValueError as error:  # such as a lone surrogate
         raise InvalidParams(f"the payload cannot be stored as JSON: {error}") from None
-    return Message(name, payload, id or secrets.token_hex(8), is_request)
+    return Message(name, payload, id or secrets.token_hex(8), is_request, changed_fields(data))

@@ -30,6 +30,7 @@ from graft.sdk.results import ResultType, import_result_module, restore_exceptio
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import Decoder
+from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 
 if TYPE_CHECKING:
@@ -163,9 +164,9 @@ class AsyncRun(Generic[R]):
 
     async def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> None:
         """Send a signal. See `Run.signal`."""
-        await self._call(
-            "submit", operations.Signal(self.id, name, to_json(data, "`data`"), id or secrets.token_hex(8))
-        )
+        payload = to_json(data, "`data`")
+        id = id or secrets.token_hex(8)
+        await self._call("submit", operations.Signal(self.id, name, payload, id, changed_fields=changed_fields(data)))
 
     @overload
     async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState: ...  # noqa: ASYNC109
@@ -215,7 +216,9 @@ class AsyncRun(Generic[R]):
         """Send a request, and return its reply. See `Run.request`."""
         message = message_of(name, data, id, is_request=True)
         self._check_may_wait()
-        request = operations.Request(self.id, message.name, message.data, message.id)
+        request = operations.Request(
+            self.id, message.name, message.data, message.id, changed_fields=message.changed_fields
+        )
         return self._convert_reply(await self._call("request", request, check_timeout(timeout)), name, returns)
 
     def _convert_reply(self, reply: ReplyView, name: str, returns: Any) -> Any:

@@ -35,7 +35,7 @@ from graft.usercode.param_validators import ParamValidator, is_same
 from graft.usercode.structuring import is_pydantic_type
 from graft.usercode.typed_arguments import classes_in
 from graft.values import CodecError, Encoder
-from graft.values.defaults import changed_fields, default_paths
+from graft.values.defaults import changed_fields, default_paths, has_records
 from graft.values.encoding import has_pandas_scalars
 from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
 from graft.values.json_data import to_json
@@ -112,10 +112,7 @@ def convert_params(
         name = param.name
         validator = getattr(function.validators, name, None) if function else None
         value = params.get(name)
-        is_marked = program.is_app and not param.secret and store is not None
-        if is_marked and name not in params and validator is not None and changed_fields(validator.default):
-            # Another release would not recognize the JSON of this release's default.
-            value = validator.default
+        is_marked = program.is_app and name in params and not param.secret and store is not None
         stored = None if param.secret else _typed_form(program, function, param, value, forms[name])
         needs_check = checks_early or (stored is None and not is_json(value))
         is_checked = name in validated and needs_check
@@ -126,7 +123,8 @@ def convert_params(
                 if param_problems or stored is not None
                 else _check_restored(validator, value, forms[name])
             )
-        if is_marked and name in validated and not problems:
+        # Large JSON stays as it is, because a reference would have no summary for the flow's concurrency key.
+        if is_marked and name in validated and not problems and (is_small or stored is not None):
             stored = _with_changed_fields(stored, forms[name], value, validator if is_checked else None)
         if stored is not None:
             defaults = set(default_paths(value)) if is_marked else set()
@@ -144,8 +142,7 @@ def _with_changed_fields(stored: Any | None, form: Any, value: Any, validator: P
         value = validator.validate(submitted)
         if not validator.is_storable(value):
             return None
-    changed = changed_fields(value)
-    return with_changed_fields(submitted, changed) if changed else stored
+    return with_changed_fields(submitted, changed_fields(value)) if has_records(value) else stored
 
 
 def _spill(stored: Any, store: BlobPayloads | None, form: bytes = b"") -> Any:

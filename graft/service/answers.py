@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
-from graft.engine.driver.state.answers import check_data, check_may_answer, encode_payload, form_answer
+from graft.engine.driver.state.answers import check_data, check_may_answer, encode_message, encode_payload, form_answer
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
@@ -67,11 +68,14 @@ class AnswerValidator:
         check_may_answer(wait, path, by, roles)
         return WaitAnswer(key, None)
 
-    def signal(self, run: Run, name: str, data: Any, listener: StepKey | None = None) -> WaitAnswer:
+    def signal(
+        self, run: Run, name: str, data: Any, listener: StepKey | None = None, changed_fields: Sequence[str] = ()
+    ) -> WaitAnswer:
         """Validate a signal against the step that waits for it now. `name` is from `signal_name`."""
         if listener is not None:
             check_data(self._paths.node(self._values.scope(*listener[:2]), listener[2]), name, data)
-        return WaitAnswer((run.no, NONE, NONE), encode_payload(data), name)
+        value = encode_message(data, changed_fields, self._values.plan(run.no).plan, run.base)
+        return WaitAnswer((run.no, NONE, NONE), value, name)
 
     def signal_to(self, key: StepKey, path: str, data: Any) -> WaitAnswer:
         """Validate a signal for one specific step."""

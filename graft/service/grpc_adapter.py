@@ -220,7 +220,8 @@ def _start_message(request: pb.StartRequest) -> StartMessage | None:
     if not request.HasField("message"):
         return None
     message = request.message
-    return StartMessage(message.name, read_json(message.data or b"null", "the data"), message.id, message.is_request)
+    data = read_json(message.data or b"null", "the data")
+    return StartMessage(message.name, data, message.id, message.is_request, tuple(message.changed_fields))
 
 
 def _retention(request: pb.StartRequest | pb.DeployRequest | pb.SetSchedulesRequest) -> RunRetention | None:

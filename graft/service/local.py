@@ -372,9 +372,9 @@ class LocalService(StateReader):
             case operations.Reject(run_id, path, reason, id, force):
                 await runs.reject(run_id, path, reason, id, force=force, by=user, roles=roles)
             case operations.Signal(run_id, name, data, id):
-                await runs.signal(run_id, name, data, id, by=user)
+                await runs.signal(run_id, name, data, id, by=user, changed_fields=operation.changed_fields)
             case operations.Request(run_id, name, data, id):
-                await runs.request(run_id, name, data, id, by=user)
+                await runs.request(run_id, name, data, id, by=user, changed_fields=operation.changed_fields)
             case operations.Cancel(run_id, path, reason):
                 await runs.cancel(run_id, path, reason, by=user)
             case operations.Pause(run_id, reason):

@@ -550,12 +550,21 @@ class Runs(RunReader):
             command = RejectMessage(run.no, ordinal, run.generation, description, **host.stamp())
             self._raise_if_rejected((await host.submitter.request(command)).refused, run, is_rejected())
 
-    async def signal(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
+    async def signal(
+        self,
+        run_id: str,
+        name: str,
+        data: Any = None,
+        id: str = "",
+        *,
+        by: str = "",
+        changed_fields: Sequence[str] = (),
+    ) -> None:
         """Send a signal to the first step that waits for it, now or later. Repeating an `id` has no effect.
 
         Raises UsageError if the signal has the wrong type, or has been discarded.
         """
-        await self._deliver(run_id, Message(name=name, data=data, id=id or secrets.token_hex(8)), by)
+        await self._deliver(run_id, Message(name, data, id or secrets.token_hex(8), changed_fields=changed_fields), by)
 
     async def _check_not_discarded(self, run: Run, id: str) -> None:
         """Give a flow that has received a signal a limited time to validate it. Raises UsageError."""
@@ -568,9 +577,19 @@ class Runs(RunReader):
         if reason := discard_reason(self._view, run.no, number):
             raise UsageError(f"run {run.id}: {reason}", hint="send a corrected signal, with a new id if you set one")
 
-    async def request(self, run_id: str, name: str, data: Any = None, id: str = "", *, by: str = "") -> None:
+    async def request(
+        self,
+        run_id: str,
+        name: str,
+        data: Any = None,
+        id: str = "",
+        *,
+        by: str = "",
+        changed_fields: Sequence[str] = (),
+    ) -> None:
         """Send a request, whose reply `interaction.reply` returns. Raises RunConflict if `id` had other data."""
-        await self._deliver(run_id, Message(name=name, data=data, id=id or secrets.token_hex(8), is_request=True), by)
+        message = Message(name, data, id or secrets.token_hex(8), is_request=True, changed_fields=changed_fields)
+        await self._deliver(run_id, message, by)
 
     async def _deliver(self, run_id: str, message: Message, by: str, *, follows_alias: bool = False) -> None:
         run = self.interaction.run(run_id)
@@ -589,7 +608,7 @@ class Runs(RunReader):
     async def _send(self, run: Run, message: Message, id: str, by: str, *, follows_alias: bool) -> None:
         name = signal_name(self._values.plan(run.no).plan, message.name, message.data, is_request=message.is_request)
         listener = self._host.engine.state.listeners.peek(run.no, name)
-        answer = self._answers.signal(run, name, message.data, listener)
+        answer = self._answers.signal(run, name, message.data, listener, message.changed_fields)
         await self._answer(run, answer, id, f"sent {format_attribution(by)}", follows_alias=follows_alias)
 
     def check_signal(self, run_id: str, path: str, data: Any) -> None:

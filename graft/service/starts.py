@@ -21,7 +21,7 @@ from graft.api.bundles import absolute_base
 from graft.api.starts import Message, Start, new_run_id
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
-from graft.engine.driver.state.answers import encode_payload, request_id, signal_name
+from graft.engine.driver.state.answers import encode_message, request_id, signal_name
 from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.paths import split_item
 from graft.engine.driver.state.reasons import plain_reason
@@ -94,7 +94,7 @@ class StartOperations:
     async def _submit(self, start: Start, hash: str, by: str, backfill: int = 0) -> tuple[StartRun, Applied]:
         """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
         host = self._host
-        first_signal = start.message and self._first_signal(start.plan, start.message, by)
+        first_signal = start.message and self._first_signal(start, start.message, by)
         keeps_pools = current_version(host.engine.state, start) is not None
         await self._plans.ensure_registered(start.plan, hash, start.retention, keeps_pools=keeps_pools)
         command = replace(self._command(start, hash), first_signal=first_signal, alias=start.alias)
@@ -132,9 +132,9 @@ class StartOperations:
                 hint="the workers of an app run all its steps; to use an executor, deploy the flow with `graft deploy`",
             )
 
-    def _first_signal(self, plan: Plan, message: Message, by: str) -> FirstSignal:
-        name = signal_name(plan, message.name, message.data, is_request=message.is_request)
-        value = encode_payload(message.data)
+    def _first_signal(self, start: Start, message: Message, by: str) -> FirstSignal:
+        name = signal_name(start.plan, message.name, message.data, is_request=message.is_request)
+        value = encode_message(message.data, message.changed_fields, start.plan, str(start.base))
         check_size(name, value, self._host.max_result_bytes)
         return FirstSignal(_answer_id(message), name, value, f"sent {format_attribution(by)}")
 

@@ -37,11 +37,13 @@ _RULE_PACKAGES: Final = ("pydantic", "annotated_types")
 class ParamValidator:
     """A target that takes one param, and returns its validated value. `default` may be `inspect.Parameter.empty`."""
 
-    def __init__(self, module: str, qualname: str, annotation: Any, default: Any) -> None:
+    def __init__(self, module: str, qualname: str, annotation: Any, default: Any, *, is_in_app: bool = False) -> None:
         self.__module__, self.__qualname__, self.__name__ = module, qualname, qualname.rpartition(".")[2]
         self.annotation, self.default = annotation, default
         self.__annotations__ = {self.__name__: annotation, "return": annotation}
         self.__signature__ = inspect.Signature([inspect.Parameter(self.__name__, inspect.Parameter.KEYWORD_ONLY)])
+        # In an app, a run may have the default of another release, whose classes have further fields.
+        self.is_in_app = is_in_app
         self.is_secret = any(isinstance(item, Mapping) and item.get("secret") for item in _metadata(annotation))
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -83,11 +85,14 @@ class ParamValidator:
         converter = _Validating(decoder, is_instance)
         body = tag_body(stored)
         if body is not None and CHANGED in body:
-            check_changed_fields(self.annotation, body, decoder)
+            check_changed_fields(self.annotation, body)
             stored = body["value"]
             converter.checks_spelling = False
-        if self._is_default(stored):
-            return self.default
+        default = self._default_form()
+        if default is not None and not has_tags(stored):
+            if stored == default:  # It has been through its hooks already.
+                return self.default
+            converter.may_be_default = self.is_in_app and _includes(stored, default)
         try:
             return converter.convert(self.annotation, stored, "$")
         except CodecError:  # only the caller has the class of this instance: accept an equal one of the declared class
@@ -97,14 +102,12 @@ class ParamValidator:
                     return value
             raise
 
-    def _is_default(self, stored: Any) -> bool:
-        """Recognize the JSON form of the default, which has been through its hooks already."""
-        if self.default is not inspect.Parameter.empty and self.default is not None and not has_tags(stored):
+    def _default_form(self) -> Any:
+        """Return the JSON form of the default, or None."""
+        if self.default is not inspect.Parameter.empty and self.default is not None:
             with suppress(Exception):  # the conversion reports it
-                return bool(
-                    msgspec.json.decode(msgspec.json.encode(exported(Encoder(None).encode(self.default)))) == stored
-                )
-        return False
+                return msgspec.json.decode(msgspec.json.encode(exported(Encoder(None).encode(self.default))))
+        return None
 
 
 def is_same(left: Any, right: Any) -> bool:
@@ -218,8 +221,10 @@ def input_type(annotation: Any, seen: tuple[Any, ...] = ()) -> Type:
 class _Validating(TypedStructurer):
     """A converter for input, which has not been through any of the rules of its type."""
 
-    # False if the caller has checked the names against its own release of the classes.
+    # False if another release of the classes has accepted the names.
     checks_spelling = True
+    # True if the value may be another release's default. A record may then have further fields, if it omits none.
+    may_be_default = False
 
     def convert(self, annotation: Any, value: Any, location: str) -> Any:
         bare = unwrap_annotation(annotation)
@@ -250,7 +255,7 @@ class _Validating(TypedStructurer):
         cls = typing.get_origin(annotation) or annotation
         known = [*getattr(cls, "__struct_encode_fields__", field_annotations(cls) or ())]
         tag = getattr(getattr(cls, "__struct_config__", None), "tag_field", None)
-        omittable = _defaulted(cls) - (value.keys() if self._is_instance else set())
+        omittable = _defaulted(cls) - (value.keys() if self._is_instance or self.may_be_default else set())
         for key in value if omittable and self.checks_spelling else ():
             if key not in known and key != tag:
                 hint = did_you_mean(key, known) or f"the fields are {', '.join(known)}"

@@ -7,6 +7,7 @@ type hint narrows the annotation to the class of the returned value.
 
 from __future__ import annotations
 
+import sys
 import typing
 from collections.abc import Iterator
 from contextlib import suppress
@@ -30,7 +31,6 @@ from graft.usercode.losses import (
 )
 from graft.usercode.structuring import UNIONS, IsInstance, Structurer, at_location, is_pydantic_type, validate_pydantic
 from graft.values import CodecError, Decoder
-from graft.values.defaults import fields_of
 from graft.values.params import unmarked
 from graft.values.record_codecs import removed_field
 
@@ -63,16 +63,22 @@ def classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
         yield from classes_in(part, seen)
 
 
-def check_changed_fields(annotation: Any, body: Body, decoder: Decoder) -> None:
-    """Raise CodecError if converting a param would drop a field that another release has set."""
-    declared = {cls.__qualname__: cls for cls in classes_in(annotation, set())}
-    for reference, names in body[CHANGED].items():
-        try:
-            cls = decoder.find_class(reference)
-        except (ImportError, LookupError):  # JSON still fits a class that has moved.
-            cls = declared.get(reference.partition(":")[2])
-        if cls is not None and (unknown := set(names) - {field.name for field in fields_of(cls)}):
-            raise removed_field(cls, min(unknown))
+def check_changed_fields(annotation: Any, body: Body, *, may_have_moved: bool = True) -> None:
+    """Raise ClassChanged if converting JSON would drop a field that another release has set in the same class.
+
+    With `may_have_moved`, a class that is gone from its module is the declared one of its name. That does not hold for
+    a message, which another service may have sent. A sender chooses the names, so this imports nothing.
+    """
+    records = [cls for cls in classes_in(annotation, set()) if field_annotations(cls) is not None]
+    for changed in body[CHANGED]:
+        reference, _, name = changed.rpartition(".")
+        module, _, qualname = reference.partition(":")
+        cls = getattr(sys.modules.get(module), "__dict__", {}).get(qualname)
+        if not isinstance(cls, type):
+            namesakes = (record for record in records if record.__qualname__ == qualname)
+            cls = next((record for record in namesakes if may_have_moved or record.__module__ == module), object)
+        if not set(records).isdisjoint(cls.__mro__) and name not in (field_annotations(cls) or ()):
+            raise removed_field(cls, name)
 
 
 def _satisfies(value: Any, annotation: Any) -> bool:
@@ -115,7 +121,7 @@ class TypedStructurer(Structurer):
         """Restore the type that a hint names if the annotation accepts it, or else convert the JSON form."""
         form = body["value"]
         if CHANGED in body:
-            check_changed_fields(annotation, body, self._decoder)
+            check_changed_fields(annotation, body)
             return self.convert(annotation, form, location)
         try:
             state = self._decoder.decode(body.get("state"))

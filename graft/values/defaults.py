@@ -17,7 +17,7 @@ import msgspec
 
 from graft.plan.defaults import FieldPath
 from graft.plan.python_types import is_model
-from graft.values.classes import class_reference
+from graft.values.classes import qualified_name
 
 _EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _ABSENT: Final = object()
@@ -89,21 +89,30 @@ def default_paths(value: Any) -> list[FieldPath]:
     ]
 
 
-def changed_fields(value: Any) -> dict[str, list[str]]:
-    """Return, for each record class in a value, the fields that differ from their default in some instance."""
-    changed: dict[str, set[str]] = {}
+def changed_fields(value: Any) -> tuple[str, ...]:
+    """Return the fields that differ from their default in some record of a value, as `module:Class.field`."""
+    changed = set()
     for _, record in _records(value):
-        names = changed.setdefault(class_reference(type(record)), set())
-        names.update(field.name for field in fields_of(record.__class__) if not _holds_default(record, field))
-    return {reference: sorted(names) for reference, names in changed.items()}
+        for field in fields_of(record.__class__):
+            if not _holds_default(record, field):
+                changed.add(f"{qualified_name(type(record))}.{field.name}")
+    return tuple(sorted(changed))
 
 
-def _records(value: Any, path: FieldPath | None = ()) -> Iterator[tuple[FieldPath | None, Any]]:
-    """Yield the records in a value without cycles, with their paths in its JSON form. Those in a set have none."""
-    if value is None or type(value) in (str, int, float, bool):
+def has_records(value: Any) -> bool:
+    return any(_records(value))
+
+
+def _records(
+    value: Any, path: FieldPath | None = (), ancestors: tuple[int, ...] = ()
+) -> Iterator[tuple[FieldPath | None, Any]]:
+    """Yield the records in a value, with their paths in its JSON form. Those in a set have none."""
+    # A field that a model excludes from its JSON may lead back to it.
+    if value is None or type(value) in (str, int, float, bool) or id(value) in ancestors:
         return
+    ancestors = (*ancestors, id(value))
     if getattr(type(value), "__pydantic_root_model__", False):
-        yield from _records(value.root, path)
+        yield from _records(value.root, path, ancestors)
         return
     fields = fields_of(value.__class__)
     if fields:
@@ -119,4 +128,4 @@ def _records(value: Any, path: FieldPath | None = ()) -> Iterator[tuple[FieldPat
     if isinstance(value, (set, frozenset)):
         path = None
     for key, child in children:
-        yield from _records(child, None if path is None else (*path, key))
+        yield from _records(child, None if path is None else (*path, key), ancestors)

@@ -49,9 +49,12 @@ def validators_of(flow: FlowFunction) -> SimpleNamespace:
     """Return a validator for each annotated param. This is `FlowFunction.validators`."""
     function, hints = flow.function, resolved_hints(flow.function)
     prefix = f"{function.__qualname__}.validators"
+    is_in_app = flow.app is not None
     return SimpleNamespace(
         **{
-            name: ParamValidator(function.__module__, f"{prefix}.{name}", hints[name], param.default)
+            name: ParamValidator(
+                function.__module__, f"{prefix}.{name}", hints[name], param.default, is_in_app=is_in_app
+            )
             for name, param in flow.params.items()
             if name in hints
         }

@@ -19,6 +19,7 @@ from graft.errors import UsageError
 from graft.plan import Block, Node, Plan, Tree, encode
 from graft.plan.actions import Action, FailAction, PeerAction
 from graft.plan.calls import ARGUMENTS
+from graft.plan.defaults import CHANGED, CHANGED_ARGUMENT
 from graft.plan.peers import PARAM_PREFIX
 from graft_dsl.python.steps import FlowFunction
 
@@ -40,6 +41,8 @@ def describe_operation(call: StepCall, target: PeerCall, services: Services) -> 
 def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Action, dict[str, Any]]:
     """Return the action of a call, and its stored arguments. Raises UsageError."""
     trees = call.spec.trees()
+    if CHANGED_ARGUMENT in call.marks:
+        trees[CHANGED] = ("attr", ("var", ARGUMENTS), CHANGED_ARGUMENT)
     flow = target.flow
     if target.operation == "close":
         return PeerAction("close", signal=target.name), call.arguments

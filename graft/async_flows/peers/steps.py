@@ -16,10 +16,10 @@ from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.steps import FlowAwaitable, await_call, check_awaited, prepare_call
 from graft.errors import UsageError
 from graft.plan.calls import REQUEST_NAME, invalid_request_name, signal_text
-from graft.plan.defaults import PATHS_ARGUMENT
+from graft.plan.defaults import CHANGED_ARGUMENT, PATHS_ARGUMENT
 from graft.plan.peers import MAX_MESSAGE_BYTES
 from graft.plan.tags import escape_input
-from graft.values.defaults import default_paths
+from graft.values.defaults import changed_fields, default_paths
 from graft_dsl.grammar.names import sanitize_name
 
 
@@ -61,8 +61,9 @@ class PeerStep(FlowAwaitable):
         call = prepare_call(loop, spec)
         assert isinstance(call, StepCall)
         message = dict(message or {})
-        if paths := message.pop(PATHS_ARGUMENT, None):
-            call.marks[PATHS_ARGUMENT] = paths
+        for argument in (PATHS_ARGUMENT, CHANGED_ARGUMENT):
+            if marks := message.pop(argument, None):
+                call.marks[argument] = marks
         call.arguments |= message
         spec.arguments |= message
         self._call = call
@@ -110,6 +111,7 @@ def message_arguments(
         arguments["data"] = escape_input(msgspec.json.decode(encoded))
         if loop.services.release:
             arguments[PATHS_ARGUMENT] = default_paths(data)
+            arguments[CHANGED_ARGUMENT] = changed_fields(data)
     return arguments
 
 

@@ -18,7 +18,7 @@ from graft.api.validation import validate_params, validate_run_id
 from graft.engine import Decide, Engine
 from graft.engine.commands import CallPeer, FirstSignal, PeerRetry, PeerStart
 from graft.engine.driver.engine_time import EngineTime
-from graft.engine.driver.state.answers import check_data, encode_payload, request_id, signal_name
+from graft.engine.driver.state.answers import check_data, encode_message, request_id, signal_name
 from graft.engine.driver.state.evaluation import Decider, concurrency_key
 from graft.engine.driver.state.failed_children import is_failed_child, may_continue, unused_grant
 from graft.engine.driver.state.idempotency_keys import IdempotencyKeys
@@ -45,6 +45,7 @@ from graft.plan import ErrorRecord, Plan, peers
 from graft.plan.actions import PeerAction
 from graft.plan.apps import is_same_app
 from graft.plan.calls import REQUEST_PREFIX, is_async
+from graft.plan.defaults import CHANGED
 from graft.plan.peers import EXACT_PREFIX, MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
 from graft.plan.spilled import MARK, is_spilled, with_json_forms
 from graft.plan.tags import escape_input, escape_json, exported
@@ -234,7 +235,7 @@ class _Call:
         alias = self._stored_name("alias")
         explicit_id = self._stored_name("id")
         run_id = explicit_id or derived_run_id(self._caller, plan, self._unique_text())
-        message = self._message(plan)
+        message = self._message(plan, base)
 
         if aliases.is_passing(self._calls.engine.state, alias):
             return None
@@ -335,7 +336,7 @@ class _Call:
         id = self._text("message_id") or self._unique_text()
         return request_id(id) if self._action.operation == "request" else id
 
-    def _message(self, plan: Plan) -> FirstSignal | None:
+    def _message(self, plan: Plan, base: str) -> FirstSignal | None:
         """Return the message of the operation, if it has one, as a run of `plan` accepts it."""
         operation = self._action.operation
         if operation not in ("signal", "request"):
@@ -346,7 +347,11 @@ class _Call:
         data = exported(self._arguments.get("data"))
         self._check_has_no_secret(data, f"the {operation}", "send something else")
         name = signal_name(plan, self._text("name"), data, is_request=operation == "request")
-        return FirstSignal(self._message_id(), name, encode_payload(data), f"sent {self._attribution}")
+        changed = self._arguments.get(CHANGED, [])
+        if not isinstance(changed, list):
+            raise UsageError(f"the data of the {operation} has too many fields")
+        value = encode_message(data, list(map(str, changed)), plan, base)
+        return FirstSignal(self._message_id(), name, value, f"sent {self._attribution}")
 
     def _has_accepted(self, run: Run, message: FirstSignal | None) -> bool:
         if message is None:
@@ -357,7 +362,7 @@ class _Call:
         return message is not None and self._has_accepted(run, message) and not self._view.may_resend(run, message.id)
 
     def _send(self, peer: Peer, run: Run) -> CallPeer | None:
-        message = self._message(self._values.plan(run.no).plan)
+        message = self._message(self._values.plan(run.no).plan, run.base)
         assert message is not None
         if self._action.operation == "request":
             self._check_not_caller(run)
@@ -416,7 +421,7 @@ class _Call:
         return self._new(peer=peer._replace(topic=topic), seen=seen)
 
     def _reply(self, peer: Peer, run: Run) -> CallPeer | None:
-        message = self._message(self._values.plan(run.no).plan)
+        message = self._message(self._values.plan(run.no).plan, run.base)
         assert message is not None
         id = message.id.removeprefix(REQUEST_PREFIX)
         interaction = self._calls.interaction

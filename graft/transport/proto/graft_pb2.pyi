@@ -351,16 +351,18 @@ class StartRequest(_message.Message):
     def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("name", "data", "id", "is_request")
+    __slots__ = ("name", "data", "id", "is_request", "changed_fields")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELDS_FIELD_NUMBER: _ClassVar[int]
     name: str
     data: bytes
     id: str
     is_request: bool
-    def __init__(self, name: _Optional[str] = ..., data: _Optional[bytes] = ..., id: _Optional[str] = ..., is_request: bool = ...) -> None: ...
+    changed_fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., data: _Optional[bytes] = ..., id: _Optional[str] = ..., is_request: bool = ..., changed_fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Retention(_message.Message):
     __slots__ = ("keep", "age_ms")
@@ -683,7 +685,7 @@ class ProgressReply(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[_records_pb2.StepProgress, _Mapping]]] = ...) -> None: ...
 
 class ActRequest(_message.Message):
-    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "environment")
+    __slots__ = ("act", "run_id", "path", "reason", "answer", "result", "data", "name", "id", "plan", "base", "keep", "force", "keys", "changed_fields", "environment")
     ACT_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -698,6 +700,7 @@ class ActRequest(_message.Message):
     KEEP_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELDS_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     act: str
     run_id: str
@@ -713,8 +716,9 @@ class ActRequest(_message.Message):
     keep: _containers.RepeatedScalarFieldContainer[str]
     force: bool
     keys: str
+    changed_fields: _containers.RepeatedScalarFieldContainer[str]
     environment: bytes
-    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, act: _Optional[str] = ..., run_id: _Optional[str] = ..., path: _Optional[str] = ..., reason: _Optional[str] = ..., answer: _Optional[str] = ..., result: _Optional[str] = ..., data: _Optional[bytes] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., plan: _Optional[bytes] = ..., base: _Optional[str] = ..., keep: _Optional[_Iterable[str]] = ..., force: bool = ..., keys: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class ActReply(_message.Message):
     __slots__ = ()

@@ -106,8 +106,9 @@ def _with_hints(
         others = list(dict.fromkeys(f"`{path}`" for path, _ in warnings if path and path != first))
         more = ", …" * (len(others) > MAX_PATHS)
         warn_once(attempt, f"{text} (likewise {', '.join(others[:MAX_PATHS])}{more})" if others else text)
-    if attempt.assignment.app is not None and is_validator(attempt.assignment.node.name):
-        return with_changed_fields(stored, changed_fields(value))
+    is_app_param = attempt.assignment.app is not None and is_validator(attempt.assignment.node.name)
+    if is_app_param and (changed := changed_fields(value)):
+        return with_changed_fields(stored, changed)
     return stored
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from graft.engine.records import Step
 from graft.errors import Denied, InvalidParams, UsageError
 from graft.plan import Node, Plan
 from graft.plan.actions import WaitAction
+from graft.plan.apps import split_app_base
 from graft.plan.calls import (
     MAX_REQUEST_ID,
     REQUEST_NAME,
@@ -22,6 +23,7 @@ from graft.plan.calls import (
     invalid_request_name,
     is_async,
 )
+from graft.plan.defaults import with_changed_fields
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
 
@@ -111,6 +113,13 @@ def request_id(id: str) -> str:
 
 def encode_payload(data: Any) -> bytes:
     return msgspec.json.encode(escape_input(data))
+
+
+def encode_message(data: Any, changed_fields: Sequence[str], plan: Plan, base: str) -> bytes:
+    """Encode a payload for a run. The async flow of an app also gets the fields that it must not drop."""
+    if not changed_fields or split_app_base(base) is None or not is_async(plan.root):
+        return encode_payload(data)
+    return msgspec.json.encode(with_changed_fields(escape_input(data), changed_fields))
 
 
 def check_signal(plan: Plan, name: str, value: Any) -> None:

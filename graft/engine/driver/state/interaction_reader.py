@@ -23,6 +23,7 @@ from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run, canonical_json
 from graft.errors import RunConflict, UnknownRun
 from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.defaults import without_marks
 from graft.statuses import FINAL
 
 MAX_PAGE_ITEMS: Final = 1000
@@ -174,4 +175,4 @@ def _page_after_expiry(run: Run, after: int, expired_to: int) -> StreamPage:
 
 
 def _canonical(data: bytes) -> bytes:
-    return canonical_json(msgspec.json.decode(data))
+    return canonical_json(without_marks(msgspec.json.decode(data)))
