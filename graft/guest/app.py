@@ -51,7 +51,7 @@ class App:
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         namespace: The namespace of its runs. Defaults to `GRAFT_NAMESPACE`, or `default`.
-        release: A build id, such as a commit hash. Defaults to a digest of the files that define the flows.
+        release: A build id, such as a commit hash. Defaults to a digest of the flows' files and Graft's version.
         max_steps: How many steps each worker runs at a time. Flow functions and waits do not count.
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
 
