@@ -19,7 +19,7 @@ def send_digest(ctx: Context, user: str, events: list[str]) -> None:
             print(user, *events, f"({ctx.idempotency_key})", file=file)
 
 
-@flow(sim={"params": {"user": "ada", "size": 3}})
+@flow(on_error="park", sim={"params": {"user": "ada", "size": 3}})
 async def digest(user: str, quiet: timedelta = timedelta(seconds=2), size: int = 100, idle: timedelta = IDLE) -> None:
     """Send a user's events in batches, and end when none has arrived for `idle`."""
     try:

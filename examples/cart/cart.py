@@ -22,7 +22,7 @@ def place_order(items: dict[str, int]) -> int:
     return sum(PRICES[item] * count for item, count in items.items())
 
 
-@flow(sim={"params": {"items": {"mug": 1}}, "mock": {"change": {"returns": {"action": "checkout"}}}})
+@flow(on_error="park", sim={"params": {"items": {"mug": 1}}, "mock": {"change": {"returns": {"action": "checkout"}}}})
 async def cart(items: dict[str, int] | None = None) -> int:
     items, changes = items or {}, graft.requests("change", Change)
     for _ in range(CHANGES_PER_HISTORY):

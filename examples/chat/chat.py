@@ -47,7 +47,7 @@ SIMULATION = {
 }
 
 
-@app.flow(sim=SIMULATION)
+@app.flow(on_error="park", sim=SIMULATION)
 async def conversation(max_turns: int = 1000) -> None:
     history: list[ModelMessage] = []
     messages = graft.requests("say", str)

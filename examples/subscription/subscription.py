@@ -18,7 +18,7 @@ def remind(ctx: Context, customer: str, month: int) -> None:
     post("remind", f"{customer}/{month}", ctx.idempotency_key)
 
 
-@flow
+@flow(on_error="park")
 async def subscription(customer: str = "ada", month: int = 1, period: timedelta = timedelta(days=30)) -> None:
     try:
         await charge(customer, month)

@@ -13,6 +13,8 @@ from graft.testing import play
 from graft_dsl.python.references import Misuse
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated, revert
+from tests.async_flows.test_upgrades import project  # noqa: F401
+from tests.support.terminals import graft_process
 from tests.support.waiting import until
 
 # ruff: noqa: F811
@@ -43,7 +45,7 @@ def bug():
 
 
 @task
-def write_ledger(ctx: graft.Context, left: int):
+async def write_ledger(ctx: graft.Context, left: int):
     probe.calls.append((left, ctx.idempotency_key))
     if probe.values.get("is_down"):
         raise ConnectionError("the database is restarting")
@@ -119,7 +121,7 @@ async def test_a_message_with_an_effect_is_rejected_only_by_force(local):
     assert await reserve(local, 1, "c") == 1
 
 
-async def test_cancelling_runs_the_undos_and_a_retry_continues(local):
+async def test_cancelling_runs_the_undos(local):
     await park_stock(local)
     await local.runs.cancel("r")
     view = await local.end()
@@ -249,7 +251,7 @@ async def test_a_sub_flow_fails_into_its_caller_and_its_undone_steps_run_again(l
 
 
 @task(effect="once")
-def charge():
+async def charge():
     probe.calls.append("charge")
     raise TimeoutError("no response")
 
@@ -335,6 +337,45 @@ async def test_the_timeout_of_the_flow_ends_a_parked_run(local):
     assert (await local.end()).status == "timed_out"
 
 
+ENTITY = """
+@flow(on_error="park")
+async def entity():
+    first = await price(1)
+    return first, await {task}(await signal("go"))
+"""
+
+
+async def test_an_upgrade_may_replace_the_call_that_failed(local, project):
+    await project.start(local, "pass", rest=ENTITY.format(task="split"), name="entity")
+    await local.runs.signal("r", "go", 5)
+    await parked(local)
+    await project.upgrade(local, "pass", ENTITY.format(task="price"), name="entity")
+    assert await local.result() == (2, 10)
+    assert project.calls == ["price 1", "split 5", "price 5"]
+
+
+@task
+async def mail(address: str):
+    if address == "b" and not probe.values.get("is_fixed"):
+        raise ConnectionError
+    probe.calls.append(address)
+    return address
+
+
+@flow(on_error="park")
+async def mails():
+    return await mail.map(list("abcd"), max_parallel=2)
+
+
+async def test_a_map_repeats_no_item_that_has_succeeded(local):
+    await local.start(mails)
+    await parked(local)
+    probe.values["is_fixed"] = True
+    await local.runs.retry("r")
+    assert await local.result() == list("abcd")
+    assert probe.calls.count("a") == 1
+
+
 @flow
 async def diverges():
     try:
@@ -379,9 +420,31 @@ async def orders():
     return await graft.arequest_with_start(sells, "reserve", 9, alias="mug")
 
 
+SIMULATED = """
+from graft import flow, task
+
+@task
+def count() -> int:
+    return 0
+
+@flow(on_error="park", sim={"mock": {"count": {"errors": ["python.OSError"]}}})
+async def entity():
+    await count()
+    raise KeyError("bug")
+"""
+
+
+@pytest.mark.slow
+def test_a_simulated_operator_retries_a_task_but_cannot_fix_a_bug(tmp_path):
+    (tmp_path / "simulated_entity.py").write_text(SIMULATED)
+    code, out, err = graft_process("sim", "simulated_entity.py", "--seeds", "1", cwd=tmp_path)
+    assert code == 1
+    assert "is parked by an exception, so the run does not finish: KeyError" in " ".join((out + err).split())
+
+
 def test_play_reports_a_parked_run():
     probe.reset()
-    run = play(ends, {"how": "start"})
+    run = play(ends, params={"how": "start"})
     assert run.status == "parked"
     with pytest.raises(KeyError, match="bug"):
         run.result()

@@ -11,6 +11,7 @@ import trio
 import graft
 from graft import Retry, approval, flow, shell, signal, sleep, task
 from graft.engine import calls
+from graft.errors import UsageError
 from graft.testing import Signal, play
 from graft.worker.kinds.async_flows import FlowHost
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401
@@ -55,6 +56,7 @@ async def test_a_buffered_signal_of_the_wrong_type_is_set_aside(local, kind, bad
         await local.runs.signal("r", "paid", data)
     probe.open("busy")
     assert await local.result() == expected
+    assert [local.statuses()[path] for path in ("paid", "paid-2", "paid-3")] == ["skipped", "skipped", "succeeded"]
 
 
 @flow
@@ -66,14 +68,17 @@ async def sums_payments():
     return first.cents + second.cents
 
 
-async def test_a_signal_that_a_validator_refuses_is_logged_once(site, eviction, monkeypatch):
+async def test_a_signal_that_a_validator_refuses_is_reported_to_its_sender_and_logged_once(site, eviction, monkeypatch):
     warnings = []
     monkeypatch.setattr(FlowHost, "warn", lambda host, text: warnings.append(text))  # these members store no logs
     await site.start(sums_payments)
     await site.reach("paid")
-    for cents in (-1, 5):
-        await site.runs.signal("r", "paid", {"cents": cents})
+    for _ in range(2):
+        with pytest.raises(UsageError, match="the signal `paid` was discarded: invalid data: no refunds"):
+            await site.runs.signal("r", "paid", {"cents": -1}, "first")
+    await site.runs.signal("r", "paid", {"cents": 5})
     await site.reach("paid-3")
+    assert "no refunds" in (await site.reach("paid", "skipped")).reason
     await site.crash()
     probe.open("fixed")
     await site.runs.signal("r", "paid", {"cents": 2})
@@ -93,8 +98,10 @@ async def ships_when_paid():
 
 async def test_a_retry_skips_the_same_signals(local):
     await local.start(ships_when_paid)
-    for cents in (-1, 5):
-        await local.runs.signal("r", "paid", {"cents": cents})
+    await local.reach("paid")
+    with pytest.raises(UsageError, match="no refunds"):
+        await local.runs.signal("r", "paid", {"cents": -1})
+    await local.runs.signal("r", "paid", {"cents": 5})
     assert (await local.end()).status == "failed"
     probe.open("fixed")
     await local.runs.retry("r", None)
@@ -112,7 +119,8 @@ async def test_an_invalid_signal_does_not_extend_the_timeout(local):
     await local.start(waits_an_hour)
     await local.reach("paid")
     await local.crash(downtime=40 * 60)
-    await local.runs.signal("r", "paid", {"cents": -1})
+    with pytest.raises(UsageError, match="no refunds"):
+        await local.runs.signal("r", "paid", {"cents": -1})
     await local.reach("paid-2")
     await local.crash(downtime=20 * 60)
     assert await local.result() == 60

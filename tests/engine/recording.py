@@ -61,7 +61,7 @@ from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
-from tests.async_flows import test_expiry, test_predictions
+from tests.async_flows import test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
 from tests.engine import test_peers, test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
@@ -458,7 +458,22 @@ async def predictions(base: Path) -> None:
             await site.run(test_predictions.chain, length=3)
 
 
+async def parking(base: Path) -> None:
+    """Park an entity, reject the request, and retry it after the next request has parked it again."""
+    async with open_cluster(base, "a", files=base / "files") as cluster:
+        site = Site(cluster, base)
+        await site.ready()
+        probe.reset()
+        item = await test_parking.park_stock(site)
+        await site.runs.reject("r", item.message_path)
+        await test_parking.parked(site)
+        probe.values["is_down"] = False
+        await site.runs.retry("r")
+        assert await test_parking.reply(site, "c") == 1
+
+
 TOGETHER: Final = {
+    "parking": parking,
     "predictions": predictions,
     "expiry": expiry,
     "failover": failover,

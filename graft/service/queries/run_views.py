@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
+from heapq import merge
 from itertools import islice
 from typing import Any, Final
 
@@ -453,7 +454,7 @@ class TreeBuilder:
         if (ranks := self.call_ranks.get(scope.no)) is not None:
             order = sorted((i for i in steps if i in ranks and i in journal.calls), key=ranks.__getitem__)
         else:
-            order = journal.order()
+            order = list(merge(journal.order(), sorted(scope.abandoned)))
         for ordinal in dict.fromkeys(order):
             step, call = steps.get(ordinal), journal.calls[ordinal].call
             if step is None or (call.is_timeout and step.status == "cancelled"):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 from attrs import define
@@ -50,7 +51,9 @@ class Stretch:
 class CallIndex:
     """The calls of one history. A call's position is its index in `ordinals`."""
 
-    def __init__(self) -> None:
+    def __init__(self, abandoned: Iterable[int] = ()) -> None:
+        # The calls of rejected messages that have yet to be listed, latest first. The journal has no entries for them.
+        self._abandoned = sorted(abandoned, reverse=True)
         # The listed calls in order. A deadline is listed only once it has expired.
         self.ordinals: list[int] = []
         self.positions: dict[int, int] = {}
@@ -84,6 +87,8 @@ class CallIndex:
             self._finished_at[entry.ordinal] = self._events
         if entry.kind == "call" and (made := journal.calls[entry.ordinal].call).unwinds == 0:
             self._continued_at = max(self._continued_at, made.cause)
+        while entry.kind == "call" and self._abandoned and self._abandoned[-1] < entry.ordinal:
+            self._add_abandoned(journal, self._abandoned.pop())
         if entry.kind == "call" and entry.ordinal not in self.ranks:
             self.ranks[entry.ordinal] = self.entries_read
             self.unfinished[entry.ordinal] = None
@@ -91,6 +96,14 @@ class CallIndex:
             call = journal.calls[entry.ordinal].call
             if entry.kind == "finish" or not call.is_timeout:
                 self._append(entry.ordinal, call)
+
+    def _add_abandoned(self, journal: Journal, ordinal: int) -> None:
+        call = journal.calls[ordinal].call
+        if not call.is_timeout:
+            self.ranks[ordinal] = self.entries_read
+            self.unfinished[ordinal] = None
+            self._finished_at[ordinal] = self._continued_at
+            self._append(ordinal, call)
 
     def _append(self, ordinal: int, call: Call) -> None:
         position = len(self.ordinals)
@@ -154,7 +167,9 @@ class CallIndexes:
         assert journal is not None, f"{scope} is not an async flow"
         assert history is not None
         key = (scope.run, scope.no, state.values.run(scope.run).generation, history.epoch)
-        index = self._indexes.get(key) or self._indexes.put(key, CallIndex())
+        # A retry may have deleted the step of an abandoned call.
+        abandoned = (ordinal for ordinal in scope.abandoned if state.step(scope.run, scope.no, ordinal) is not None)
+        index = self._indexes.get(key) or self._indexes.put(key, CallIndex(abandoned))
         while index.entries_read < len(journal.entries):
             index.read_entry(journal)
             if pacer.is_due():
