@@ -120,6 +120,7 @@ CHECK_DELAYED: Final = "no effect was found yet, but the request may still be in
 CONFIRMED_EARLIER: Final = "it took effect in an earlier generation of the run"
 LATE_RESULT: Final = "its worker reported the result late"
 POSSIBLE_EFFECT: Final = "possible_effect"  # the kind of notice for a finished `once` step without a result
+UNUSED_RESULT: Final = "unused_result"  # the kind of notice for one that is known to have taken effect
 NOT_UNDONE: Final = "any steps that it did not reach may have run before the forced failover, and were not undone"
 MAY_STILL_RUN: Final = "a lost attempt may still be running on member "  # followed by the member and a hint
 WORKER_MAY_STILL_RUN: Final = "a lost attempt may still be running on its worker"  # followed by a hint

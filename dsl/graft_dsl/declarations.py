@@ -72,6 +72,15 @@ class NodeDecl:
     fate: NodeDecl | None = field(default=None, init=False)  # a node that starts iff this one does
 
     @property
+    def step(self) -> NodeDecl:
+        """The node that this one is attached to, directly or as the check of its undo, or else this one."""
+        return self if self.of is None else self.of.step
+
+    def attachments(self) -> list[NodeDecl]:
+        """Return the attached nodes, including the check of the undo."""
+        return [inner for attached in self.attached.values() for inner in (attached, *attached.attachments())]
+
+    @property
     def partial(self) -> bool:
         """True if the scope can continue without this node's `.out`."""
         return self.skippable or self.contained

@@ -87,8 +87,8 @@ def _node(flow: FlowDecl, node: NodeDecl, numbers: dict[int, int]) -> Node:
     fields: dict[str, Any] = {key: _node(flow, attached, numbers) for key, attached in node.attached.items()}
     if node.of is None:
         fields["needs"] = tuple(node.needs)
-    elif "runs_on" in node.of.keys:
-        fields["runs_on"] = _pairs(node.of.keys["runs_on"])
+    elif "runs_on" in node.step.keys:
+        fields["runs_on"] = _pairs(node.step.keys["runs_on"])
     if "for_each" in node.keys:
         fields["for_each"] = _for_each(node)
     if "uses" in node.keys:

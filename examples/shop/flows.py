@@ -76,7 +76,7 @@ async def find_charge(ctx: Context) -> str | bool:
     return await clients.payments.find(ctx.idempotency_key) or False
 
 
-@task(effect="once", check=find_charge, timeout="30s")
+@task(effect="once", check=find_charge, check_delay="1s", timeout="30s")
 async def charge(ctx: Context, card: str, cents: int) -> str:
     try:
         return await clients.payments.charge(ctx.idempotency_key, ctx.run_id, card, cents)

@@ -178,7 +178,6 @@ def exit_code(view: RunView) -> int:
     """Return the exit code for a command that leaves the run in this state."""
     if view.status in exit_codes.BY_STATUS:
         return exit_codes.BY_STATUS[view.status]
-    statuses = {step.status for step in walk_steps(view.steps)}
-    if "uncertain" in statuses:
+    if any(step.needs_resolution for step in walk_steps(view.steps)):
         return exit_codes.UNCERTAIN
     return exit_codes.WAITING

@@ -136,6 +136,7 @@ class StepView:
         other_run: The id of the run that the step has started, messaged or waited for, if any.
         parks_run: True if it is parked because the code cannot continue it (see `RunSummary.is_parked`).
         is_unresolved: True if it is `once`, and has finished without a result although it may have taken effect.
+        is_confirmed: True if such a step is now known to have taken effect, so that a retry uses its result.
     """
 
     path: str
@@ -162,6 +163,12 @@ class StepView:
     other_run: str = ""
     parks_run: bool = False
     is_unresolved: bool = False
+    is_confirmed: bool = False
+
+    @property
+    def needs_resolution(self) -> bool:
+        """True if it is uncertain, and has no unfinished check."""
+        return self.status == "uncertain" and all(check.status in FINAL for check in self.children)
 
     @property
     def is_suspended(self) -> bool:
@@ -440,7 +447,7 @@ class InboxItem:
         is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
         message_path: For an `exception`, the step whose message `Client.reject` can reject, if there is one.
             A finished step that may have taken effect has the kind `possible_effect` if it is `once`, and
-            `not_undone` if it has an undo.
+            `not_undone` if it has an undo. It has `unused_result` if it took effect, but its flow lacks the result.
     """
 
     run_id: str

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from graft.api.json_records import walk_steps
@@ -53,7 +54,7 @@ async def preview_resolution(
     warning = _check_missing_result(view, path) if had_effect and not result else ""
     what = "counts as succeeded" if had_effect else "runs again"
     if path in unresolved:
-        what += " if the run is retried; until then it keeps its status"
+        what += f" when a retry reaches it, as with `--from {quote(path)}`; until then it keeps its status"
     return view.run_id, path, f"resolve {view.run_id} ({view.name}): {path} {what}", warning
 
 

@@ -44,7 +44,7 @@ from graft_dsl.python import expression, secret
 from graft_dsl.python.documents import write_documents
 from graft_dsl.python.locations import WrittenDocument
 from graft_dsl.python.methods import is_bound_method, method_refusal
-from graft_dsl.python.options import find_unfilled_undo
+from graft_dsl.python.options import find_unfilled_undo, without_using
 from graft_dsl.python.recording import Argument, Recording, recording
 from graft_dsl.python.references import Misuse
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
@@ -233,7 +233,12 @@ class _Compilation:
             raise _invalid_step(spec, error) from None
         plan = compiled.plan
         node = with_expired_timeouts(_with_arguments(plan.root.nodes[0], spec), spec)
-        node = evolve(node, check=self._complete_check(node))
+        task = spec.target.function if isinstance(spec.target, Task) and spec.closure is None else None
+        node = evolve(node, check=self._complete_check(node, task, spec.trees()))
+        if node.undo is not None and node.undo.check is not None:
+            undo = self._functions.get(getattr(node.undo.action, "target", ""))
+            check = self._complete_check(node.undo, undo, spec.trees(UNDO_PREFIX))
+            node = evolve(node, undo=evolve(node.undo, check=check))
         self._check_undo(node.undo)
         if spec.annotation is not None:
             node = evolve(node, labels=tuple(sorted(dict(node.labels + spec.annotation.labels).items())))
@@ -298,6 +303,11 @@ class _Compilation:
         target = self._spec.target
         if isinstance(target, Task) and function is target.function:
             return _ANY_ARGUMENTS
+        # So is an undo with explicit arguments, whose defaults must not be copied to its check.
+        undo = self._spec.undo
+        is_undo = undo is not None and undo.has_arguments and function is getattr(undo.function, "function", None)
+        if is_undo and not self._spec.is_sub_flow:
+            return _ANY_ARGUMENTS
         return self._inspection.signature_of(function)
 
     def _signature_of_target(self, target: str, base: str) -> Signature:
@@ -309,7 +319,11 @@ class _Compilation:
         function = self._functions[target]
         declared = self._inspection.signature_of(function)
         undo = self._spec.undo
-        if undo is None or function is not getattr(undo.function, "function", undo.function):
+        if undo is None:
+            return declared
+        options = undo.function.options() if isinstance(undo.function, Task) else {}
+        check, _ = without_using((options | undo.options).get("check"), {})
+        if not any(function is getattr(task, "function", task) for task in (undo.function, check)):
             return declared
         # The undo gets its arguments later, and `_check_undo` checks them. The sub-flow may call the same function as a
         # step, which needs the types.
@@ -341,16 +355,15 @@ class _Compilation:
                 hint = f"an undo does not get the arguments of its step, so pass them: `.undo({function}, {name}=…)`"
                 raise InvalidOptions(f"the undo `{function}` needs the argument `{name}`", hint=hint)
 
-    def _complete_check(self, node: Node) -> Node | None:
+    def _complete_check(self, node: Node, task: Callable[..., Any] | None, trees: dict[str, Tree]) -> Node | None:
         """Return a step's check with the step's arguments that it names. Raises InvalidOptions if it needs others."""
         target, unfilled = self._unfilled(node.check)
         if node.check is None or not unfilled:
             return node.check
         spec = self._spec
         function = self._functions[target]
-        passed = {name: tree for name, tree in spec.trees().items() if name in unfilled}
+        passed = {name: tree for name, tree in trees.items() if name in unfilled}
         check = _with_exact_arguments(node.check, passed)
-        task = spec.target.function if isinstance(spec.target, Task) and spec.closure is None else None
         omitted = []
         for name, is_required in unfilled.items():
             if name in passed:
@@ -359,7 +372,7 @@ class _Compilation:
                 if is_required:
                     problem = f"`{function.__name__}` needs the argument `{name}`, which `{spec.name}` lacks"
                     raise InvalidOptions(problem, hint="a check can name the step's own parameters and `ctx`")
-            elif _uses_default(task, name, has_positional="0" in spec.trees()):
+            elif _uses_default(task, name, has_positional="0" in trees):
                 omitted.append(name)
             else:
                 problem = f"the check `{function.__name__}` cannot get the argument `{name}` of `{spec.name}`"
@@ -472,13 +485,22 @@ def _with_arguments(node: Node, spec: StepSpec) -> Node:
     if node.check is not None:
         node = evolve(node, check=_with_exact_arguments(node.check, {}))
     if node.undo is not None:
-        node = evolve(node, undo=_with_exact_arguments(node.undo, spec.trees(UNDO_PREFIX)))
+        node = evolve(node, undo=_undo_with_arguments(node.undo, spec.trees(UNDO_PREFIX)))
     if isinstance(spec.target, BuiltIn) and spec.target.verb is receive and isinstance(node.action, WaitAction):
         return evolve(node, action=evolve(node.action, signal=REQUEST_PREFIX + spec.target.payload))
     if spec.closure is not None and isinstance(node.action, PythonAction):
         # The flow's `defaults` may have set a cache or an executor, which an inline step cannot have.
         return evolve(node, action=evolve(node.action, role="inline"), cache=None, executor="")
     return node
+
+
+def _undo_with_arguments(undo: Node, trees: dict[str, Tree]) -> Node:
+    """Replace the placeholders of an undo, and those that the compiler has copied to its check."""
+    check = undo.check
+    if check is not None and isinstance(check.action, PythonAction):
+        named = {key[1] for key, _ in check.action.with_[1:]}
+        check = _with_exact_arguments(check, {name: tree for name, tree in trees.items() if name in named})
+    return evolve(_with_exact_arguments(undo, trees), check=check)
 
 
 def _refuse_declared_secrets(spec: StepSpec) -> None:

@@ -2,7 +2,8 @@
 
 An `uncertain` step waits for its verdict (`graft.engine.uncertainty`). These do not: their run was cancelled or timed
 out, or their flow has received the exception of a lost response. Each leaves a notice instead, until it succeeds in a
-retry, is undone or is resolved.
+retry, is undone or is found to have had no effect. Confirming the effect is not enough, because a retry may replay the
+exception that the flow has caught.
 
 A lost response alone (`Step.is_in_doubt`) does not cause an undo. The request may still be in progress, so a refund
 could overtake the payment, and a retry would then take the step for undone and pay again.
@@ -15,7 +16,7 @@ from typing import Final
 from graft.engine import notices
 from graft.engine.records import NONE, Step
 from graft.engine.state import State
-from graft.statuses import BAD, POSSIBLE_EFFECT
+from graft.statuses import BAD, POSSIBLE_EFFECT, UNUSED_RESULT
 
 UNRESOLVED: Final = "it may have taken effect, but has no result"
 CONFIRMED: Final = "it took effect, but its flow did not get the result"
@@ -40,13 +41,17 @@ def report(s: State, step: Step) -> None:
     run = s.run_of(step)
     if s.node_of(step).effect == "once":
         cause = step.reason if step.error is None else step.error.title
-        notices.add(s, run, POSSIBLE_EFFECT, f"{CONFIRMED if step.is_confirmed else UNRESOLVED} ({cause})", step)
+        if step.is_confirmed:
+            withdraw(s, step)
+            notices.add(s, run, UNUSED_RESULT, f"{CONFIRMED} ({cause})", step)
+        else:
+            notices.add(s, run, POSSIBLE_EFFECT, f"{UNRESOLVED} ({cause})", step)
     elif step.status in BAD:
         notices.add(s, run, KIND_NOT_UNDONE, NOT_UNDONE, step)
 
 
 def withdraw(s: State, step: Step) -> None:
-    for kind in (POSSIBLE_EFFECT, KIND_NOT_UNDONE):
+    for kind in (POSSIBLE_EFFECT, UNUSED_RESULT, KIND_NOT_UNDONE):
         notices.withdraw(s, s.run_of(step), kind, step)
 
 

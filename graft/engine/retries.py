@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine.commands import AttemptSettled
 from graft.plan import Catch, ErrorRecord, Node, Retry
 from graft.plan.apps import NO_WORKER
 from graft.plan.error_types import EXECUTOR_ERRORS, UNUSABLE_RESULT, is_definite
@@ -21,9 +20,7 @@ GATEWAY_ERRORS: Final = ("http.502", "http.504")
 """Errors that are uncertain only from `RULES` 6 onwards."""
 
 CHECK_DELAY_MS: Final = 30_000
-"""The default of `check_delay`, for an attempt that stopped waiting for its response."""
-
-_UNANSWERED: Final = ("http.connect.lost", *GATEWAY_ERRORS)
+"""The default of `check_delay`. Any interruption, even a crash, can leave a request in flight."""
 
 INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was running")
 
@@ -49,13 +46,9 @@ def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> boo
     return status in ("lost", "timed_out", "cancelled")
 
 
-def check_delay_ms(node: Node, outcome: AttemptSettled) -> int:
-    """Return how long after an attempt a negative check starts to count. A crash does not suggest a slow server."""
-    if node.check_delay_ms is not None:
-        return node.check_delay_ms
-    was_stopped = outcome.status in ("timed_out", "cancelled")
-    was_unanswered = outcome.is_in_doubt or (outcome.error is not None and outcome.error.type in _UNANSWERED)
-    return CHECK_DELAY_MS if was_stopped or was_unanswered else 0
+def check_delay_ms(node: Node) -> int:
+    """Return how long after an attempt a negative check starts to count."""
+    return CHECK_DELAY_MS if node.check_delay_ms is None else node.check_delay_ms
 
 
 def may_retry(retry: Retry | None, attempt: int, error: ErrorRecord, rules: int) -> bool:

@@ -569,7 +569,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
         step.is_in_doubt = True
         is_uncertain = is_uncertain or _awaits_verdict(step, node, command)
     if is_uncertain and node.check is not None and s.meta.rules >= DOUBT_RULES:
-        step.check_after = s.meta.wall + check_delay_ms(node, command)
+        step.check_after = s.meta.wall + check_delay_ms(node)
     if is_uncertain and (node.undo is not None or node.effect == "once"):
         step.may_have_effect = True
     # An undo must not overtake the unanswered request of a `once` step (`graft.engine.possible_effects`).

@@ -141,7 +141,7 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     if step is None or not (step.status == "uncertain" or s.is_parked(step) or jobs.was_unconfirmed(step)):
         return NOT_UNCERTAIN
     if s.is_open(step):
-        return CHECK_IN_PROGRESS
+        return _describe_open_check(s, step)
     if is_function(s.node_of(step)):
         return IS_FUNCTION
     reason = command.note or RESOLVED
@@ -165,6 +165,14 @@ def resolve(s: State, command: ResolveStep) -> str | None:
     return None
 
 
+def _describe_open_check(s: State, step: Step) -> str:
+    check = s.steps.get((step.run, step.child, 0))
+    if check is None or check.status != "waiting" or check.reason != CHECK_DELAYED:
+        return CHECK_IN_PROGRESS
+    seconds = max(1, (check.due - s.time_of(step.run)) // 1000)
+    return f"{CHECK_DELAYED}: the step is checked again in {seconds} s"
+
+
 def _is_unresolved(s: State, step: Step) -> bool:
     return step.has_unreported_effect and s.node_of(step).effect == "once"
 
@@ -178,7 +186,10 @@ def _resolve_finished(s: State, step: Step, command: ResolveStep) -> None:
     step.orphan = 0
     if command.had_effect and (command.value or not step.out):
         step.out = s.write_value(*steps.key_of(step), OUT, command.value or b"null")
-    possible_effects.withdraw(s, step)
+    if command.had_effect:
+        possible_effects.report(s, step)
+    else:
+        possible_effects.withdraw(s, step)
     verdict = "it took effect" if command.had_effect else "it had no effect"
     s.record_event(*steps.key_of(step), "answered", f"{verdict}: {command.note or RESOLVED}", step.attempt)
 

@@ -702,7 +702,8 @@ class Session:
                 return await self.result(reply, run_id, seconds, printed, downloads, True)
             raise TimeoutError(f"run {run_id} is still {view.label} after {seconds:g} s")
         for warning in view.warnings:
-            await reply("notice", f"warning: {warning}")
+            subject = f"run {run_id}: " if warning in view.notices else ""
+            await reply("notice", f"warning: {subject}{warning}")
         if view.status != "succeeded":
             return Failure(failure_of(view), view.exception, Path(view.flow_base))
         stored = view.hinted_outputs or view.outputs

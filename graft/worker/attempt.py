@@ -404,12 +404,11 @@ class RunningAttempt:
 
     def _is_in_doubt(self, failure: StepFailure) -> bool:
         """Return whether a task has lost a response, if its effect matters."""
-        node = self.assignment.node
-        if failure.exception is None or (node.effect != "once" and node.undo is None):
+        if failure.exception is None:
             return False
-        from graft.worker.python.lost_responses import shows_lost_response
+        from graft.worker.python.lost_responses import leaves_in_doubt
 
-        return shows_lost_response(failure.exception)
+        return leaves_in_doubt(self.assignment.node, failure.exception)
 
     def _stored_exception(self, failure: StepFailure) -> bytes | None:
         """Return the exception of a task in the form in which its async flow raises it again."""

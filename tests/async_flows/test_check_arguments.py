@@ -98,3 +98,19 @@ async def test_an_argument_without_a_name_is_reported_and_not_replaced_by_its_de
     await local.run(by_position, check="optional")
     assert "`optional` cannot get the argument `account` of `charge_all`" in warnings[-1]
     assert "by keyword" in (await local.fail(by_position, "other", check="required")).detail
+
+
+@flow
+async def awaited():
+    await charge.using(retry=graft.Retry(3, on=[Exception]))("a")
+
+
+@flow
+def declared():
+    charge.using(retry=graft.Retry(3, on=[Exception]))("a")
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(TimeoutError, 1), (graft.OutcomeUnknown, 1), (graft.NoEffect, 2)])
+def test_injected_errors_are_classified_like_real_ones(error, attempts):
+    for target in (awaited, declared):
+        assert play(target, mock={charge: {"errors": [error]}}).attempts(charge) == attempts

@@ -26,6 +26,7 @@ until [ -e go ]; do sleep 0.2; done
 echo "$GRAFT_IDEMPOTENCY_KEY" >> ledger
 '''
 check = {{ run = 'grep -qxF "$GRAFT_IDEMPOTENCY_KEY" ledger' }}
+check_delay = "0s"
 """
 
 

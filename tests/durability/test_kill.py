@@ -88,6 +88,7 @@ echo paid
 '''
 env = {{ LOG = "${{ params.log }}", N = "${{ item }}" }}
 effect = "once"
+check_delay = "0s"
 [nodes.pay.check]
 run = 'grep -qxF "${{GRAFT_IDEMPOTENCY_KEY#victim:}}" "$LOG" && echo paid'
 env = {{ LOG = "${{ params.log }}" }}

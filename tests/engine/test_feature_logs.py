@@ -31,6 +31,7 @@ STATES = {
     "hooks": (9, "0364b1d167728efc"),
     "jobs": (9, "a29d8bc2e547016a"),
     "key_choice": (9, "84ee8db52991aa9f"),
+    "late_results": (11, "894e91433f4d329e"),
     "log_chunks": (6, "5bdddb43ac30c47a"),
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),

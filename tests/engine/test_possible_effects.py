@@ -64,8 +64,15 @@ def test_a_negative_check_counts_after_the_delay_and_then_the_policy_gets_the_ex
     assert (stored_run(driven).error, notices(driven)) == (READ_TIMEOUT, [])
 
 
+def test_the_delay_applies_after_a_crash_and_a_resolution_is_told_when_it_ends(driven):
+    driven.start(flow(once("pay", check=CHECK, check_delay_ms=None)))
+    driven.settle(out(driven, "pay"), "lost")
+    find_nothing(driven)
+    assert "checked again in" in resolve(driven, "pay", False)
+
+
 def test_a_slow_check_that_started_early_does_not_count(driven):
-    driven.start(flow(once("pay", check=CHECK)))
+    driven.start(flow(once("pay", check=CHECK, check_delay_ms=None)))
     lose_response(driven)
     driven.timers(2 * CHECK_DELAY_MS)
     find_nothing(driven)
@@ -75,7 +82,7 @@ def test_a_slow_check_that_started_early_does_not_count(driven):
 
 
 def test_a_retry_does_not_shorten_the_delay(driven):
-    driven.start(flow(once("pay", check=CHECK)))
+    driven.start(flow(once("pay", check=CHECK, check_delay_ms=None)))
     lose_response(driven)
     find_nothing(driven)
     driven.cancel()
@@ -111,8 +118,9 @@ def test_a_retry_follows_the_resolution_of_a_finished_step(driven, had_effect):
     assert not driven.apply(ResolveStep(*PAY, had_effect, b"7" if had_effect else None)).refused
     if not had_effect:
         driven.effects.forget((1,))
-    assert notices(driven) == []
+    assert notices(driven) == ["unused_result"] * had_effect
     driven.retry()
+    assert notices(driven) == []
     assert names(driven) == (["ship"] if had_effect else ["pay"])
     assert not had_effect or result(driven) == b"7"
 

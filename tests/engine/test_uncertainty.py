@@ -15,6 +15,8 @@ CHECK = Node("check", PythonAction("shop:did"))
 
 
 def once(name: str, **options: Any) -> Node:
+    if options.get("check"):
+        options.setdefault("check_delay_ms", 0)
     return task(name, effect="once", **options)
 
 
@@ -107,7 +109,7 @@ def test_positive_check_completes_step(driven: EngineHarness) -> None:
 
 
 def test_negative_check_reruns_step(driven: EngineHarness) -> None:
-    driven.start(flow(once("pay", check=CHECK, check_delay_ms=0)))
+    driven.start(flow(once("pay", check=CHECK)))
     for _ in range(2):
         driven.settle(out(driven, "pay"), "timed_out")
         driven.settle(out(driven, "check"), "skipped")
@@ -116,7 +118,7 @@ def test_negative_check_reruns_step(driven: EngineHarness) -> None:
 
 
 def test_repeated_negative_checks_park_step(driven: EngineHarness) -> None:
-    driven.start(flow(once("pay", check=CHECK, check_delay_ms=0, retry=Retry(max_lost=2, on=("exit",)))))
+    driven.start(flow(once("pay", check=CHECK, retry=Retry(max_lost=2, on=("exit",)))))
     for _ in range(3):
         driven.settle(out(driven, "pay"), "timed_out")
         driven.settle(out(driven, "check"), "skipped")

@@ -66,7 +66,7 @@ async def was_paid():
     return "paid" if "paid" in world.events else False
 
 
-@task(effect="once", check=was_paid)
+@task(effect="once", check=was_paid, check_delay=0)
 async def pay() -> str:
     """Ignore cancellation, as a thread does. A blocked thread would slow down `steady_clock`."""
     world.events.append("paying")
@@ -74,6 +74,8 @@ async def pay() -> str:
     with trio.CancelScope(shield=True):
         await world.may_return.wait()
     world.events.append("declined" if is_first else "paid")
+    if is_first:
+        await trio.lowlevel.checkpoint()  # If it was cancelled, it ends without a result.
     return "declined" if is_first else "paid"
 
 

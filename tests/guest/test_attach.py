@@ -377,7 +377,7 @@ async def test_a_negative_check_waits_until_the_worker_confirms_that_the_functio
         await until(lambda: "checked" in world.events)
         await never(lambda: world.events.count("paying") > 1, 0.2)
         world.may_return.set()
-        assert await result_of(member.client, run_id) == "paid"  # the late result was ignored
+        assert await result_of(member.client, run_id) == "paid"
         assert world.events == ["paying", "checked", "declined", "checked", "paying", "paid"]
 
 

@@ -53,7 +53,7 @@ def test_every_kind_of_step_runs_here_inside_around_step():
         note("check")
         return "paid" if paid.is_set() else False
 
-    @task(effect="once", check=was_paid, heartbeat="50ms")
+    @task(effect="once", check=was_paid, check_delay=0, heartbeat="50ms")
     def pay(ctx):
         until_sync(lambda: ctx.is_stopped)
         paid.set()

@@ -8,8 +8,10 @@ import pytest
 import trio
 
 import graft
+from graft.app.analysis.recordings import read_recording
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
+from graft.sim.flow.replay import RunReplayer
 from tests.guest.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.network import open_proxy
 from tests.support.waiting import until, until_sync
@@ -92,6 +94,11 @@ async def waiting():
 
 
 @app.flow
+def rechecking():
+    slow.using(check=find_charge, trust_check=True)()
+
+
+@app.flow
 async def stopping():
     return await obedient()
 
@@ -122,7 +129,7 @@ async def test_a_lost_response_stays_in_the_inbox_until_it_is_resolved(tmp_path,
         assert await inbox(client) == [("charge", "possible_effect")]
 
         await client.resolve(run_id, "charge", "did", '"receipt"')
-        assert await inbox(client) == []
+        assert await inbox(client) == [("charge", "unused_result")]
         await client.retry(run_id)
         assert await result_of(client, run_id) == "receipt"
         assert world.paid == ["charge"]
@@ -168,3 +175,19 @@ async def test_a_function_that_returns_because_it_was_stopped_has_not_succeeded(
         await until(lambda: finished(client, run_id))
         assert (await step_of(client, run_id, "obedient")).status == "cancelled"
         assert await inbox(client) == [("obedient", "possible_effect")]
+
+
+async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path):
+    async def is_delayed():
+        return [check.status for check in (await step_of(client, run_id, "slow")).children] == ["waiting"]
+
+    async with open_bank(tmp_path) as client:
+        world.answers = [False]
+        run_id = await client.start_flow("rechecking")
+        await until(lambda: world.paid)
+        world.proxy.cut()
+        await until(is_delayed)
+        world.may_return.set()
+        recording = await read_recording(client, await until(lambda: finished(client, run_id)))
+    replayed = RunReplayer(recording).baseline
+    assert (replayed.view.status, replayed.results["slow"]) == ("succeeded", "receipt")

@@ -94,6 +94,7 @@ async def test_a_check_looks_up_the_key_that_was_sent(server, tmp_path):
         each_key = "${{ item }}"
         effect = "once"
         http = {{ method = "POST", url = "{server.url}/pay" }}
+        check_delay = "0s"
         check = {{ http = {{ method = "POST", url = "{server.url}/find", json = "${{ pay.key }}" }} }}
     """)
     await trio.run_process([sys.executable, "-m", "graft", "run", "flow.toml"], cwd=tmp_path)

@@ -89,14 +89,18 @@ def serve(fault, handler=Http):
 
 def with_httpx(package, url, connect, read):
     httpx = importlib.import_module(package)
-    httpx.post(url, timeout=httpx.Timeout(read, connect=connect), verify=False).raise_for_status()
+    httpx.post(
+        url, timeout=httpx.Timeout(read, connect=connect), verify=False, follow_redirects=True
+    ).raise_for_status()
 
 
 def with_async_httpx(url, connect, read):
     import httpx
 
     async def post():
-        async with httpx.AsyncClient(timeout=httpx.Timeout(read, connect=connect), verify=False) as client:
+        async with httpx.AsyncClient(
+            timeout=httpx.Timeout(read, connect=connect), verify=False, follow_redirects=True
+        ) as client:
             (await client.post(url)).raise_for_status()
 
     asyncio.run(post())
@@ -238,3 +242,11 @@ def test_cycles_and_faulty_properties_are_harmless():
     error = Faulty()
     error.__cause__ = error
     assert not shows_lost_response(error)
+
+
+@pytest.mark.parametrize("client", ["httpx", "httpx2", "async_httpx", "requests", "aiohttp", "urllib"])
+def test_a_failure_to_connect_after_a_redirect_is_in_doubt(client, monkeypatch):
+    with serve("refused") as port:
+        reply = b"HTTP/1.1 303 See Other\r\nLocation: http://127.0.0.1:%d/\r\nContent-Length: 0\r\n\r\n" % port
+        monkeypatch.setitem(REPLIES, "redirect", reply)
+        assert is_in_doubt(post, client, "redirect")

@@ -59,7 +59,7 @@ def link_flow(flow: FlowDecl) -> bool:
                 _affinity_edges(links, block, node)
             for leaf in node.leaves:
                 _reference_edges(links, block, node, leaf)
-            for attached in node.attached.values():
+            for attached in node.attachments():
                 for leaf in attached.leaves:
                     _reference_edges(links, block, node, leaf, is_attached=True)
     acyclic = True
@@ -85,7 +85,7 @@ def resolve_node(block: BlockDecl, node: NodeDecl, name: str) -> tuple[NodeDecl 
 def item_names(block: BlockDecl, node: NodeDecl, key: str = "with") -> dict[str, NodeDecl]:
     """Return the item variables visible under `key` of `node`, each with the node that binds it."""
     items: dict[str, NodeDecl] = {}
-    mapped = node.of or node
+    mapped = node.step
     if mapped.is_mapped and key not in ("for_each", "when"):
         items[mapped.keys.get("as", "item")] = mapped
     scope: BlockDecl | None = block
@@ -103,7 +103,7 @@ def reads_previous_iteration(node: NodeDecl, waiting: NodeDecl, key: str) -> boo
 
 def index_source(block: BlockDecl, node: NodeDecl, key: str) -> tuple[NodeDecl, Layer] | None:
     """Return the loop or map that `index` refers to under `key` of `node`."""
-    own = node.of or node
+    own = node.step
     if "repeat" in own.written and key not in PRE_LOOP_KEYS:
         return own, "loop"
     if own.is_mapped and key not in ("for_each", "when"):

@@ -33,7 +33,8 @@ def check_effects(flow: FlowDecl, node: NodeDecl) -> None:
         report.error("GR214", "a `finally` node cannot have an `undo`: it runs after compensation", (*node.at, "undo"))
     elif "undo" in node.attached and effect == "pure":
         report.error("GR214", 'a step with `effect = "pure"` has nothing to undo', (*node.at, "undo"))
-    if effect == "once" and node.kind in TASK_KINDS and isinstance(node.written.get("retry"), dict):
+    # An undo may have any policy, which the engine applies only to definite failures.
+    if effect == "once" and node.of is None and node.kind in TASK_KINDS and isinstance(node.written.get("retry"), dict):
         _check_retry(flow, node, node.keys.get("retry", {}))
 
 

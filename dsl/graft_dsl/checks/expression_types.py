@@ -245,7 +245,7 @@ class ExpressionTyper:
         Facts about `state`, which may have changed since, and about shadowed names are dropped.
         """
         proven: set[Tree] = set()
-        step = None if node is None else node.of or node
+        step = None if node is None else node.step
         if step is not None and (key != "when" or node is not step) and (own_facts := _when_facts(step)):
             hidden = {"state", "index", step.keys.get("as", "item") if step.is_mapped else ""}
             proven |= {fact for fact in own_facts if hidden.isdisjoint(free_vars(fact))}
@@ -296,7 +296,7 @@ class ExpressionTyper:
                 continue
             name, _, attribute = tree[2][0][1].partition(".")
             source, waiting = resolve_node(block, node, name)
-            if attribute == "out" and source is not None and source not in (waiting, node.of) and source.partial:
+            if attribute == "out" and source is not None and source not in (waiting, node.step) and source.partial:
                 self.flow.report.warning(
                     "GR212",
                     f"this `default()` is never used: {quoted(waiting.name)} is skipped if {quoted(name)} has no "
@@ -357,7 +357,7 @@ class ExpressionTyper:
         source, waiting = (block.nodes.get(name), None) if node is None else resolve_node(block, node, name)
         if source is None:
             return []
-        if node is not None and node.of is source:
+        if node is not None and node.of is not None and node.step is source:
             return [f"the `{node.name}` runs when the outcome of {quoted(name)} is uncertain"]
         if source is waiting:
             return ["the first iteration has no previous result"]
@@ -413,7 +413,7 @@ class ExpressionTyper:
         if self.flow.hooks.get(node.name) is node:
             outputs = (("outputs", self.flow.result),) if node.name == "success" else ()
             return ("record", (*RUN[1], ("status", RUN_STATUS), *RUN_IN_HOOK[node.name], *outputs))
-        is_undo = node.of is not None and node.name == "undo"
+        is_undo = node.of is not None and (node.name == "undo" or node.of is not node.step)
         return RUN_IN_FINALLY if is_undo or _in_finally(block, node) else RUN
 
     def bind_previous_iteration(
@@ -459,11 +459,11 @@ class ExpressionTyper:
             return
         if attribute == "errors" and not source.is_mapped:
             return  # reported by the expression checker
-        own = node is not None and node.of is source
+        own = node is not None and node.of is not None and node.step is source
         types[ref] = source.each if own and attribute == "out" else self.node_field(source, waiting, attribute)
         if attribute != "out":
             return
-        if own and node is not None and node.name == "check":
+        if node is not None and node.of is source and node.name == "check":
             is_present = False
         elif waiting is None:
             is_present = not source.partial
@@ -479,7 +479,7 @@ class ExpressionTyper:
     ) -> None:
         """Restrict a step's idempotency key to the step, its `undo` and its `check`."""
         types[ref] = "string"
-        if node is None or source not in (node, node.of):
+        if node is None or source not in (node, node.step):
             self.flow.report.error(
                 "GR215",
                 f"only {quoted(source.name)} itself can read {quoted(ref)}",

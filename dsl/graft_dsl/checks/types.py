@@ -94,12 +94,14 @@ class _Checker:
             check_affinity(self.flow, block, node)
         if "cache" in keys:
             check_cache(self.flow, self.typing, block, node)
-        for attached in node.attached.values():
-            self.check_attached(block, node, attached)
+        if node.of is None:
+            # An undo inherits its settings before its check does.
+            for attached in node.attachments():
+                self.check_attached(block, attached.of or node, attached)
 
     def check_attached(self, block: BlockDecl, node: NodeDecl, attached: NodeDecl) -> None:
         """Check an `undo` or `check` as if it depended on its node."""
-        attached.needs, attached.needed, attached.index = [node.name], [node], node.index + 1
+        attached.needs, attached.needed, attached.index = [node.step.name], [node.step], node.index + 1
         self.check_node(block, attached)
         inherit_cwd_and_env(self.flow, node, attached)
         inherit_executor(node, attached)

@@ -164,7 +164,7 @@ def leaves(flow: FlowDecl) -> Iterator[tuple[BlockDecl, NodeDecl | None, Expr]]:
     """Yield every template of a flow with its block and node."""
     for block in flow.blocks():
         for node in (*block.nodes.values(), *block.finals.values()):
-            for owner in (node, *node.attached.values()):
+            for owner in (node, *node.attachments()):
                 yield from ((block, owner, leaf) for leaf in owner.leaves)
     yield from ((flow.root, None, leaf) for leaf in flow.output_leaves)
 

@@ -79,6 +79,10 @@ def keys_of(kind: str) -> tuple[str, ...]:
     return _KEYS_OF[kind]
 
 
+ONCE_KEYS = ("effect", "check", "check_delay", "trust_check")
+"""The keys that an `undo` accepts in addition to those of `is_inner_key`. It never takes them from `[defaults]`."""
+
+
 def is_inner_key(kind: str, key: str) -> bool:
     """Return whether `key` is allowed on an `undo` or `check` of this kind."""
     return key in _KEYS_OF[kind] and (MODIFIERS[key].is_inner or MODIFIERS[key].layer == "kind-specific")

@@ -13,7 +13,17 @@ from typing import Any, Final
 from graft.plan.placement import EXECUTOR_NAME
 from graft.plan.quantities import CPU, DURATION_TEXT, MEMORY
 from graft_dsl.declarations import MAPPING
-from graft_dsl.grammar.keys import MODIFIERS, PARAM, SCHEDULE, SECRET, TASKS, TOP_LEVEL_KEYS, is_inner_key, keys_of
+from graft_dsl.grammar.keys import (
+    MODIFIERS,
+    ONCE_KEYS,
+    PARAM,
+    SCHEDULE,
+    SECRET,
+    TASKS,
+    TOP_LEVEL_KEYS,
+    is_inner_key,
+    keys_of,
+)
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.names import NODE_NAME, TARGET
 from graft_dsl.grammar.shapes import (
@@ -134,7 +144,7 @@ def _attached() -> Schema:
     """Return the schema of an `undo` or `check`."""
     keys = {key for kind in TASKS for key in keys_of(kind) if is_inner_key(kind, key)}
     properties = {kind: _described(KINDS[kind].doc, KINDS[kind].shape) for kind in TASKS}
-    properties |= {key: _modifier(MODIFIERS[key]) for key in sorted(keys)}
+    properties |= {key: _modifier(MODIFIERS[key]) for key in sorted({*keys, *ONCE_KEYS})}
     return {
         "type": "object",
         "properties": properties,

@@ -201,7 +201,8 @@ class _Analysis:
         if source is waiting:
             self.read_early[source] = None
             return self.results.get(source, NEVER)
-        return self.results.get(source, ANY) if node is not None and node.of is source else self.out(source)
+        is_attached = node is not None and node.of is not None and node.step is source
+        return self.results.get(source, ANY) if is_attached else self.out(source)
 
     def apply(self) -> None:
         """Store the lowered expressions in the flow, and report their problems."""

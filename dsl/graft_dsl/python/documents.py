@@ -32,7 +32,7 @@ from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type
 from graft_dsl.declarations import MAPPING
 from graft_dsl.diagnostics import Severity
-from graft_dsl.grammar.keys import MODIFIERS, PARAM, TOP_LEVEL_KEYS
+from graft_dsl.grammar.keys import MODIFIERS, ONCE_KEYS, PARAM, TOP_LEVEL_KEYS
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.grammar.shapes import (
     AttachedNode,
@@ -264,6 +264,7 @@ class _Writer:
     signatures: dict[str, Signature] = field(factory=dict, init=False)
     calls: dict[int, dict[str, Any]] = field(factory=dict, init=False)  # see `LiteralTracer.arguments`
     passed: dict[KeyPath, _Passed] = field(factory=dict, init=False)  # arguments not yet reported as lossy
+    undo_functions: dict[KeyPath, Any] = field(factory=dict, init=False)
     keeps_types: bool = field(default=False, init=False)  # whether other expressions read the value being written
     _positions: Positions = field(factory=Positions, init=False)
 
@@ -583,7 +584,12 @@ class _Writer:
                 self.report(warning, at, "warning")
         if isinstance(spec, Configured):
             spec = {"python": spec.target} | {key.rstrip("_"): value for key, value in spec.keywords.items()}
-        if at[-1] == "check" and self.current is not None and self.current.kind == "python":
+        if at[-1] == "undo":
+            spec = self.with_declared_effect(spec, at)
+        elif at[:-1] in self.undo_functions:
+            if callable(undo := self.undo_functions[at[:-1]]):
+                spec = self.with_task_arguments(spec, undo, at)
+        elif at[-1] == "check" and self.current is not None and self.current.kind == "python":
             spec = self.with_task_arguments(spec, self.current.payload.function, at)
         if isinstance(spec, AttachedCall):
             table: dict[str, Any] = {"python": self.target(spec.function, at)}
@@ -596,10 +602,20 @@ class _Writer:
             values = {name: self.value(TemplateText(), value, (*at, "with", name)) for name, (value, _) in own.items()}
             self.record_arguments(function, {name: value for name, (value, _) in own.items()}, at)
             table |= {"with": values} if values else {}
-            return table | self.keys({key.rstrip("_"): value for key, value in rest.items()}, at)
+            options = {key.rstrip("_"): value for key, value in rest.items()}
+            return table | self.keys(_with_once_options(spec.function, options), at)
         if isinstance(spec, Mapping):
             return self.keys(spec, at)
         return self.target(spec, at) if callable(spec) else spec
+
+    def with_declared_effect(self, undo: Any, at: KeyPath) -> Any:
+        """Remember an undo's function for its check. Unless it is a call, add the options of a `once` task to it."""
+        table = undo if isinstance(undo, Mapping) else {"python": undo}
+        target = undo.function if isinstance(undo, AttachedCall) else table.get("python")
+        self.undo_functions[at] = target.function if isinstance(target, Task) else target
+        if isinstance(undo, AttachedCall) or not _with_once_options(target, {}):
+            return undo
+        return _with_once_options(target, table)
 
     def with_task_arguments(self, check: Any, task: Callable[..., Any], at: KeyPath) -> Any:
         """Return a check, given as a function or a table, with those of its task's arguments that it names."""
@@ -820,6 +836,14 @@ def _is_written_with_cast(literal: Any) -> bool:
     if not needs_cast(literal) or class_kind(literal.__class__) == "record":
         return False
     return class_kind(literal.__class__) in ("set", "bytes") or len(repr(literal)) < MAX_CAST_CHARS
+
+
+def _with_once_options(task: Any, options: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Complete an undo's options with the effect and the check of its task, if that is `once`."""
+    declared = task.options() if isinstance(task, Task) else {}
+    if options.get("effect", declared.get("effect")) != "once":
+        return options
+    return {**options, **{key: declared[key] for key in ONCE_KEYS if key in declared and key not in options}}
 
 
 def _or_default(result: Reference, function: Any, name: str, type_: Any) -> Reference:

@@ -21,6 +21,7 @@ from graft_dsl.grammar.foreign_syntax import ADVICE, SYNONYMS, normalize_key
 from graft_dsl.grammar.keys import (
     HOOKS,
     MODIFIERS,
+    ONCE_KEYS,
     PARAM,
     SCHEDULE,
     SECRET,
@@ -407,8 +408,8 @@ class _FlowReader:
         modifier = MODIFIERS.get(key)
         if modifier is None:
             self.report_unknown_key(node, key, at)
-        elif node.of is not None and kind in KINDS and not is_inner_key(kind, key):
-            known = [name for name in keys_of(kind) if is_inner_key(kind, name)]
+        elif node.of is not None and kind in KINDS and not _is_attached_key(node, key):
+            known = [name for name in keys_of(kind) if _is_attached_key(node, name)]
             where = "hook" if node.at[0] == "on" else quoted(node.name)
             self.report.error(
                 "GR022",
@@ -520,6 +521,10 @@ class _FlowReader:
             return is_inner_key(node.kind, key) and (node.name, key) != ("check", "skip_on")
         effect = node.keys.get("effect", self.defaults[node.kind].get("effect"))
         return key != "retry" or effect != "once"
+
+
+def _is_attached_key(node: NodeDecl, key: str) -> bool:
+    return is_inner_key(node.kind, key) or (node.name == "undo" and key in ONCE_KEYS)
 
 
 def _merged(shape: Shape, own: Any, default: Any) -> Any:

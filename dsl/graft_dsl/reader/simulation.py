@@ -169,6 +169,8 @@ def iter_steps(flow: FlowDecl, prefix: str = "") -> Iterator[tuple[str, Simulate
             yield name, SimulatedStep(block, node, is_own)
             for key, attached in node.attached.items():
                 yield f"{name}{'.' if key == 'undo' else '/'}{key}", SimulatedStep(block, attached, is_own)
+                if "check" in attached.attached:
+                    yield f"{name}.undo/check", SimulatedStep(block, attached.attached["check"], is_own)
             if node.block is not None:
                 todo.append((f"{name}/", node.block))
             if node.flow is not None:

@@ -26,6 +26,7 @@ from graft.statuses import (
     APPROVAL,
     BETWEEN_ITERATIONS,
     CANCELLED_BY_FLOW,
+    CHECK_DELAYED,
     DEADLINE,
     FINAL,
     FINALLY_TIMEOUT,
@@ -213,6 +214,8 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
             f"`graft upgrade {run} --to FLOW` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
         )
         yield Cause("person", f"it cannot continue; use {remedy}, which skips the flow's own cleanup")
+    elif step.reason == CHECK_DELAYED:
+        yield Cause("timer", "waiting to check again", until=step.due_at)
     elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):
         yield Cause("timer", "sleeping" if step.reason == SLEEPING else "waiting between iterations", until=step.due_at)
     elif step.reason.startswith((APPROVAL, SIGNAL)):

@@ -127,7 +127,8 @@ def plan_nodes(plan: Plan, parent: str = "") -> dict[str, Node]:
 
 def _with_undos_and_checks(nodes: dict[str, Node]) -> dict[str, Node]:
     undos = {path + SUFFIX: node.undo or node for path, node in nodes.items()}
-    checks = {f"{path}/{node.check.name}": node.check for path, node in nodes.items() if node.check is not None}
+    tasks = nodes | {path + SUFFIX: node.undo for path, node in nodes.items() if node.undo is not None}
+    checks = {f"{path}/{node.check.name}": node.check for path, node in tasks.items() if node.check is not None}
     return nodes | undos | checks
 
 
@@ -187,4 +188,6 @@ def downstream_nodes(block: Block, name: str) -> set[str]:
 def plan_path(path: str) -> str:
     """Return the path of a step's node."""
     parent, slash, last = _INDEX.sub("", path).rpartition("/")
+    if last == "check" and parent.endswith(SUFFIX):
+        return f"{plan_path(parent)}/{last}"
     return parent.replace(SUFFIX, "") + slash + last

@@ -22,6 +22,7 @@ from graft.statuses import (
     EARLIER_GENERATION,
     FINAL,
     GAVE_UP,
+    LATE_RESULT,
     LOST_MEMBER,
     NEVER_STARTED,
     STATUSES,
@@ -148,6 +149,9 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
         for last, event in pairwise(changes):
             if needs_intervention(last) and (kind := _intervention_kind(event)) is not None:
                 yield event.seq, kind
+            elif event.reason == LATE_RESULT and last.reason != LATE_RESULT:
+                # A late result is replayed as a resolution, which needs the step's check to be cancelled first.
+                yield event.seq, "cancel"
 
 
 def needs_intervention(event: EventView) -> bool:

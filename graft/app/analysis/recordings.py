@@ -30,12 +30,13 @@ from graft.app.analysis.recorded_history import (
 from graft.plan import ErrorRecord, Plan, encode
 from graft.plan.actions import TASK_KINDS
 from graft.plan.added_nodes import GROUP
-from graft.plan.error_types import PREEMPTED, is_class_pattern
+from graft.plan.error_types import PREEMPTED, is_class_pattern, is_definite
 from graft.sim.flow.interfaces import KnownOutcome
 from graft.sim.flow.replay import NO_ANSWER, RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
 from graft.statuses import (
     ANSWERS,
+    CHECK_DELAYED,
     CHECK_INCONCLUSIVE,
     CHECK_VERDICT_PREFIX,
     EARLIER_GENERATION,
@@ -133,7 +134,10 @@ class _StepReader:
             if until == len(events) and path in self._adding:
                 yield self._adding_attempt(events[at])
             else:
-                yield from self._unless_superseded(events[at], self._attempt(events[at], events[at + 1 : until + 1]))
+                attempt = self._attempt(events[at], events[at + 1 : until + 1])
+                before = takewhile(lambda event: event.what not in (*FINAL, "running"), reversed(events[:at]))
+                was_delayed = any(event.reason == CHECK_DELAYED for event in before)
+                yield from self._unless_superseded(events[at], evolve(attempt, was_delayed=was_delayed))
         if not starts and path in self._results:  # the result was cached or reused
             yield RecordedAttempt(0, Outcome("succeeded", self._results[path].out, source=self._steps[path].reason))
 
@@ -163,6 +167,8 @@ class _StepReader:
         took = active_ms(start.at, end.at, self._idle) if is_lost else max(0, end.at - start.at)
         following = next((event for event in rest if event.what != "uncertain"), None)
         waits = 0 if following is None else active_ms(end.at, following.at, self._idle)
+        if end.what == "uncertain" and outcome.status == "failed" and outcome.error and is_definite(outcome.error.type):
+            outcome = self._as_lost_response(outcome, following)
         if end.what == "backing_off":
             continues = following is not None and following.what not in FINAL
             outcome = replace(outcome, retry_after_ms=waits if continues else UNBOUNDED_BACKOFF_MS)
@@ -170,6 +176,12 @@ class _StepReader:
         return RecordedAttempt(
             took * MICROSECONDS_PER_MS, outcome, bisect_left(self._operations, end.seq), helped, is_stopped
         )
+
+    def _as_lost_response(self, outcome: Outcome, verdict: EventView | None) -> Outcome:
+        """Return the outcome of an exception that made its step uncertain. A negative check may have delivered it."""
+        if verdict is not None and (verdict.what in ("failed", "backing_off") or verdict.reason.startswith(GAVE_UP)):
+            outcome = self._outcome(verdict, is_stopped=False) or outcome
+        return replace(outcome, is_in_doubt=True)
 
     def _adding_attempt(self, start: EventView) -> RecordedAttempt:
         """Reconstruct an attempt that added nodes. It succeeds when they start, although its step finishes later."""
@@ -184,6 +196,9 @@ class _StepReader:
     def _result(self, event: EventView) -> StepResult:
         """Return a successful step's result. A check's result is stored only if it became that of its step."""
         if checked_path(event.path, self._steps) is not None:
+            following = next((later for later in self._history[event.path] if later.seq > event.seq), None)
+            if following is not None and following.reason == CHECK_DELAYED:
+                return StepResult("succeeded", b"false", None)
             changes = self._history.get(event.path.removesuffix(CHECK), ())
             verdict = next((change for change in changes if change.seq > event.seq), None)
             if verdict is not None and verdict.reason.startswith(CHECK_INCONCLUSIVE):
@@ -210,7 +225,14 @@ class _StepReader:
         if event.what == "queued" and not event.reason.startswith(PREEMPTED):
             return Outcome("lost")
         if event.what in FINAL and step is not None and step.error is not None:
-            return Outcome("timed_out" if event.what == "timed_out" else "failed", error=step.error)
+            # No policy repeats a `once` step that has lost a response, even if a user has resolved it since.
+            node = self._nodes.get(plan_path(event.path))
+            return Outcome(
+                "timed_out" if event.what == "timed_out" else "failed",
+                error=step.error,
+                is_permanent=node is not None and node.effect == "once",
+                is_in_doubt=step.is_unresolved,
+            )
         outcome = _failure(event.reason)
         if event.what == "backing_off" or event.reason.startswith(GAVE_UP):
             return self._as_retried(event.path, outcome)

@@ -170,14 +170,11 @@ def partially_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> dict[str
 
 
 def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
-    """Yield the at-most-once steps that have already started and that a retry would rerun."""
+    """Yield the at-most-once steps that a retry would rerun only after a check or a resolution."""
     nodes, done = run_nodes(view), set(undone_steps(view.steps))
     for step in (step for scope in scopes for step in scope.steps if step.path in scope.rerun - done):
-        if (
-            step.attempt
-            and (step.status != "failed" or step.is_unresolved)
-            and node_at(nodes, step.path).effect == "once"
-        ):
+        may_have_effect = step.is_unresolved or (step.attempt and step.status == "succeeded")
+        if may_have_effect and not step.is_confirmed and node_at(nodes, step.path).effect == "once":
             yield step.path
 
 
@@ -286,9 +283,10 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
         return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
     scopes = list(reopened_scopes(view, path, effect))
     root, undone = scopes[0], undone_steps(view.steps)
+    rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
     lines = [
         f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
-        f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in _rerun_steps(root)])}",
+        f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in rerun]) or 'nothing'}",
         *_inside_lines(scopes),
     ]
     later = () if effect is None else effect.kept_later
@@ -297,6 +295,9 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     if later:
         lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
         lines.append("    these followed the failure; to rerun them too, use --from with the step that failed")
+    reached = (step for scope in scopes for step in scope.steps if step.path in scope.rerun)
+    if confirmed := [step.path for step in reached if step.is_confirmed]:
+        lines.append(f"  took effect, so its recorded result is used: {join_names(confirmed)}")
     if calls := _calls_of_other_runs(scopes):
         lines.append(f"  with equal arguments, uses the same run and sends nothing again: {join_names(calls)}")
     nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
@@ -323,7 +324,7 @@ def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
 
     def parts(step: StepView) -> Iterator[str]:
         for child in step.children:
-            if child.path in rerun:
+            if child.path in rerun and not child.is_confirmed:
                 yield child.path
             elif child.path in inside:
                 yield from parts(child)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from graft.statuses import (
     AWAITING,
     BETWEEN_ITERATIONS,
+    CHECK_DELAYED,
     DEADLINE,
     FINAL,
     INTERRUPTED,
@@ -131,7 +132,7 @@ class TimeSpent:
                 return "pool" if node is not None and node.uses else "slot"
             case "backing_off":
                 return "backoff"
-            case "waiting" if event.reason in (SLEEPING, BETWEEN_ITERATIONS, DEADLINE):
+            case "waiting" if event.reason in (SLEEPING, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE):
                 return "timer"
             case "waiting" if event.reason.startswith(AWAITING):
                 return "between"

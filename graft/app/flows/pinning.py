@@ -54,7 +54,7 @@ def project_modules(plan: Plan, base: Path) -> list[Path]:
         (step.action.target, Path(os.path.normpath(base.resolve() / block.directory)))
         for block in plan.blocks
         for node in (*nodes_of(block), *(plan.hooks if block is plan.root else ()))
-        for step in (node, node.check, node.undo)
+        for step in (node, node.check, node.undo, node.undo and node.undo.check)
         if step is not None and isinstance(step.action, PythonAction)
     }
     files = {file for target, directory in targets for file in target_modules(target, directory)}

@@ -50,6 +50,7 @@ INBOX_KINDS = {
     "trigger": "trigger paused",
     "reassigned_key": "map items changed",
     "possible_effect": "may have taken effect",
+    "unused_result": "took effect",
     "not_undone": "not undone",
     "failed_alias": "blocks its alias",
     "unread": "unread messages",

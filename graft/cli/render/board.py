@@ -30,6 +30,7 @@ from graft.statuses import (
     AWAITING,
     BAD,
     BETWEEN_ITERATIONS,
+    CHECK_DELAYED,
     DEADLINE,
     FINAL,
     INTERRUPTED,
@@ -367,7 +368,7 @@ class Board:
             self._count(line, status, reason, 1)
 
     def _count(self, line: Line, status: str, reason: str, change: int) -> None:
-        is_rest = status == "waiting" and reason == BETWEEN_ITERATIONS
+        is_rest = status == "waiting" and reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
         if (line.is_scope and not is_rest) or (status == "waiting" and reason.startswith(AWAITING)):
             return
         if status == "running" and _may_be_function(line):

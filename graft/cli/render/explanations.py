@@ -37,6 +37,8 @@ def _run_lines(view: RunView) -> Iterator[list[Span]]:
     for text in (view.reason, held, view.waiting and f"waiting for {view.waiting}"):
         if text:
             yield [(f"  {display_reason(text)}", "")]
+    for notice in view.notices:
+        yield [(f"  {notice}", "yellow")]
 
 
 def _state(view: RunView, step: StepView, link: str = " ", *, with_output: bool = True) -> list[Span]:

@@ -225,7 +225,7 @@ def next_commands(view: RunView, code: int, flags: str) -> list[tuple[str, str]]
             retry,
         ]
     if code == exit_codes.UNCERTAIN:
-        uncertain = next(step for step in walk_steps(view.steps) if step.status == "uncertain")
+        uncertain = next(step for step in walk_steps(view.steps) if step.needs_resolution)
         return [
             *(
                 (f"graft logs {run} {quote(child.path)}{flags}", "show the log of its check")

@@ -187,8 +187,15 @@ class Assigner:
         is_regular = scope.of == NONE and not is_check  # neither an undo nor a check
         node = self._paths.node(scope, effect.key[2])
         is_replaced = False
+        undo_path = path if scope.of != NONE else ""
         if scope.of != NONE:
             node, lookup, subject, is_replaced = self._undo_inputs.restore(run, effect.key, node)
+        elif is_check and (parent := self._values.scope(run.no, scope.parent_scope)).of != NONE:
+            # The check of an undo has the variables and the keys of that undo.
+            undo_key = self._paths.subject(*effect.key)
+            undo_path = self._paths.path(*undo_key)
+            undo = self._paths.node(parent, scope.parent_ordinal)
+            _, lookup, subject, is_replaced = self._undo_inputs.restore(run, undo_key, undo)
         else:
             subject = self._keys.for_step(run, path, node) if is_regular else self._keys.for_subject(run, effect.key)
             lookup = lookup_of(self._values, self._paths, effect.key, subject)
@@ -207,8 +214,8 @@ class Assigner:
             lookup=lookup,
             secrets={secret.name: secret for secret in (*flow.secrets, *called)},
             base=_directory(run.base, flow.directory),
-            idempotency_key=subject if is_check or is_regular else self._keys.for_undo(run, path),
-            undoes_key=subject if scope.of != NONE else "",
+            idempotency_key=self._keys.for_undo(run, undo_path) if undo_path else subject,
+            undoes_key=subject if undo_path else "",
             undoes_replaced=is_replaced,
             run_started_ms=run.started_wall,
             is_check=is_check,

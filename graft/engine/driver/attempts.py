@@ -42,6 +42,7 @@ from graft.engine.records import JobRecord, LastHeartbeat
 from graft.engine.registries.cache import key_digest
 from graft.ids import StepKey
 from graft.interfaces import Counter
+from graft.plan import ErrorRecord
 from graft.plan.error_types import CLASSES_SINCE
 from graft.statuses import PARTLY_UNDONE, SUSPENDED
 from graft.worker.assignment import Assignment, JobHandle, Outcome
@@ -309,7 +310,13 @@ class Attempts:
             outcome = replace(outcome, value=None)  # it happened; `null` would say that the check cannot tell
         status: str = DETACHED if is_detached else "lost" if is_lost else outcome.status
         self._instruments.add(SETTLED, 1, status)
-        if assignment.undoes_replaced and status in ("succeeded", "skipped"):
+        if assignment.undoes_replaced and assignment.is_check:
+            if status == "succeeded" and outcome.value != b"false":
+                # A positive verdict would finish the undo, which has further items to compensate.
+                status = "failed"
+                title = "the undo of a replaced item took effect; compensate the later items, then resolve it"
+                outcome = Outcome("failed", error=ErrorRecord("failed", title), is_permanent=True)
+        elif assignment.undoes_replaced and status in ("succeeded", "skipped"):
             status, outcome = PARTLY_UNDONE, Outcome("succeeded")
         elif assignment.undoes_replaced and outcome.error is not None:
             outcome = replace(outcome, error=evolve(outcome.error, title=f"{outcome.error.title} ({REPLACED_ITEM})"))

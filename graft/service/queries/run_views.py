@@ -509,6 +509,7 @@ class TreeBuilder:
             other_run="" if step.peer is None else unqualified(step.peer.id),
             parks_run=awaits_code(step, node),
             is_unresolved=step.status in FINAL and step.has_unreported_effect and node.effect == "once",
+            is_confirmed=step.is_confirmed,
         )
 
     def _discard_reason(self, step: Step) -> str:

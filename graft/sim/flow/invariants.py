@@ -236,6 +236,8 @@ def planned_steps(plan: Plan) -> dict[str, PlannedStep]:
             for attached, other in ((node.undo, f"{name}.undo"), (node.check, f"{name}/check")):
                 if attached is not None:
                     steps[other] = PlannedStep(attached, final)
+                    if attached.check is not None:
+                        steps[f"{other}/check"] = PlannedStep(attached.check, final)
             opened = node.action.opens()
             if opened is not None:
                 walk(opened, f"{name}/", final)

@@ -10,6 +10,7 @@ guess: steps whose inputs changed, and steps that never ran in the recording.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
 from hashlib import blake2b
@@ -41,7 +42,7 @@ from graft.sim.flow.runs import SimulatedRun
 from graft.sim.flow.scenarios import prepare_scenario
 from graft.sim.flow.steps import LATENCY_US, MockAttempt, failed, known_name, step_name, without_secrets
 from graft.sim.flow.world import FlowTrial, FlowWorld, Scenario
-from graft.statuses import FINAL, OutcomeStatus
+from graft.statuses import CHECK_DELAYED, FINAL, OutcomeStatus
 from graft.worker.assignment import Assignment, Outcome
 
 BOOTSTRAP_MS: Final = 60_000  # the cluster is bootstrapped this long before the run
@@ -63,6 +64,7 @@ class RecordedAttempt:
         operations: The number of external operations before it finished.
         helped_ms: The time that the step then waited for an operator or for its check.
         outlasts_stop: True if it succeeded despite being cancelled.
+        was_delayed: True if it repeated a negative check after `check_delay`.
     """
 
     took_us: int | None
@@ -70,6 +72,7 @@ class RecordedAttempt:
     operations: int = 0
     helped_ms: int = 0
     outlasts_stop: bool = False
+    was_delayed: bool = False
 
 
 @frozen(eq=False)
@@ -234,6 +237,8 @@ class RecordedSteps:
             if end.outcome.status == "succeeded"
         }
         self.started: dict[str, RecordedAttempt] = {}
+        self.delayed_checks: set[str] = set()
+        self._extra_checks = Counter[str]()
         self.inputs: dict[str, bytes] = {}
         self.reused: dict[str, None] = {}
         self.mocked: dict[str, None] = {}
@@ -256,7 +261,7 @@ class RecordedSteps:
         if known:
             if self._before.get(path, inputs) != inputs:
                 self.reused[path] = None
-            self.started[path] = known[min(number, len(known)) - 1]
+            self.started[path] = self._recorded(path, known, number)
             return STILL_RUNNING
         if self._recording.view.status not in FINAL and not self._edits:
             return STILL_RUNNING
@@ -264,6 +269,15 @@ class RecordedSteps:
             return NOT_STARTED  # it was still queued, so there is nothing to undo
         self.mocked[path] = None
         return self._typical.get(step_name(path))
+
+    def _recorded(self, path: str, known: Sequence[RecordedAttempt], number: int) -> RecordedAttempt:
+        """Return an attempt's recording. A check that only the replay has had to repeat gives its last answer again."""
+        number -= self._extra_checks[path]
+        if path in self.delayed_checks and 1 < number <= len(known) and not known[number - 1].was_delayed:
+            self._extra_checks[path] += 1
+            number -= 1
+        self.delayed_checks.discard(path)
+        return known[min(number, len(known)) - 1]
 
     def _edit_of(self, path: str) -> StepEdit | None:
         return next((edit for edit in reversed(self._edits) if edit.applies_to(path)), None)
@@ -392,6 +406,8 @@ class _ReplayWorld(FlowWorld):
         self.events += events
         self._sequence.observe(events)
         for event in events:
+            if event.what == "waiting" and event.reason == CHECK_DELAYED:
+                self._known.delayed_checks.add(event.path)
             if event.what == "succeeded" and event.path:
                 self._record_result(orchestrator, event.path)
         if self._stop is not None and any(map(self._stop.is_met, events)):

@@ -45,6 +45,7 @@ from graft.sim.rng import SplitMix, stream
 from graft.statuses import OutcomeStatus
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.cache.values import digest_of, expression_part, input_values
+from graft.worker.python.lost_responses import leaves_in_doubt
 
 if TYPE_CHECKING:
     from graft.sim.in_process.functions import FlowFunctions
@@ -175,7 +176,10 @@ def step_name(path: str) -> str:
 
     The undo of `group/step` has the path `group.undo/step.undo`, and the name `group/step.undo`.
     """
-    return _ITEM.sub("", path).rpartition(":")[2].replace(".undo/", "/")
+    name = _ITEM.sub("", path).rpartition(":")[2]
+    if name.endswith(".undo/check"):
+        return step_name(name.removesuffix("/check")) + "/check"
+    return name.replace(".undo/", "/")
 
 
 def known_name(path: str, known: Container[str]) -> str:
@@ -486,7 +490,7 @@ class MockWorker:
 
     def _note_undone(self, attempt: MockAttempt) -> None:
         """Pass the key and the result of an undo's step, as the undo reads them, to the models."""
-        if attempt.assignment.undoes_key and self.world.model_of(attempt.name):
+        if attempt.assignment.undoes_key and not attempt.assignment.is_check and self.world.model_of(attempt.name):
             node = attempt.name.removesuffix(".undo").rpartition("/")[2]
             for part in ("key", "out"):
                 with suppress(ExpressionError):
@@ -592,13 +596,14 @@ class MockWorker:
         if outcome.error is None or not attempt.error.startswith("python."):
             return outcome
         if self.functions is not None and is_call(node):
-            cls, stored = self.functions.exception(node, attempt.error)
-            return replace(outcome, value=stored, error=evolve(outcome.error, classes=classes_of(cls)))
+            exception, stored = self.functions.exception(node, attempt.error)
+            error = evolve(outcome.error, classes=classes_of(type(exception)))
+            return replace(outcome, value=stored, error=error, is_in_doubt=leaves_in_doubt(node, exception))
         # A DAG can be simulated without its modules. An unknown or ambiguous class then matches only by its name.
-        candidates = {classes_of(known) for known in classes_named(attempt.error.removeprefix("python."))}
-        if len(candidates) != 1:
-            return outcome
-        return replace(outcome, error=evolve(outcome.error, classes=candidates.pop()))
+        classes = classes_named(attempt.error.removeprefix("python."))
+        candidates = set(map(classes_of, classes))
+        error = evolve(outcome.error, classes=candidates.pop()) if len(candidates) == 1 else outcome.error
+        return replace(outcome, error=error, is_in_doubt=any(_leaves_in_doubt(node, cls) for cls in classes))
 
     def _completed(self, attempt: MockAttempt, value: Any) -> Outcome:
         """Return the outcome of an attempt that produced a result, which the worker may still reject."""
@@ -646,7 +651,8 @@ class MockWorker:
         return self.result(name, attempt.lookup, key, attempt.assignment.node)
 
     def _is_in_effect(self, key: str) -> bool:
-        return any(effect.key == key for effect in self.effects.uncompensated())
+        undos = (effect for effect in self.effects.current() if effect.undoes)
+        return any(effect.key == key for effect in (*self.effects.uncompensated(), *undos))
 
     def _added(self, attempt: MockAttempt) -> bytes | None:
         """Encode the steps that the mock adds dynamically."""
@@ -766,3 +772,10 @@ def failed(error: str, title: str = "", *, path: str = "") -> Outcome:
 def error_message(error: ErrorRecord | None) -> str:
     """Return the message to show in a trace. An injected error has only a placeholder, which is omitted."""
     return "" if error is None or error == failed(error.type, path=error.node).error else error.title
+
+
+def _leaves_in_doubt(node: Node, cls: type[Exception]) -> bool:
+    try:
+        return leaves_in_doubt(node, cls.__new__(cls))
+    except TypeError:  # Some classes, such as exception groups, have no instance without arguments.
+        return False

@@ -325,15 +325,15 @@ class FlowFunctions:
                 return other
         return example
 
-    def exception(self, node: Node, error_type: str) -> tuple[type[BaseException], bytes]:
-        """Return the class and the stored form of an injected error such as `python.Declined`. Raises UsageError."""
+    def exception(self, node: Node, error_type: str) -> tuple[BaseException, bytes]:
+        """Return an injected error such as `python.Declined`, and its stored form. Raises UsageError."""
         code = self._closure(node) if needs_coroutine(node) else self._program.resolve(node, self._base).function
         function = inspect.unwrap(code)
         namespaces = [getattr(function, "__globals__", {}), *map(vars, self._program.modules.values())]
         error = example_error(error_type.removeprefix("python."), namespaces)
         stored = store_exception(error)
         assert stored is not None, "an example is never too large"
-        return type(error), stored
+        return error, stored
 
 
 def _converted(annotation: Any, stored: Any) -> Any:

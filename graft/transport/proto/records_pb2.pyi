@@ -166,7 +166,7 @@ class AddedNodes(_message.Message):
     def __init__(self, path: _Optional[str] = ..., plan: _Optional[bytes] = ...) -> None: ...
 
 class StepView(_message.Message):
-    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call", "other_run", "parks_run", "is_unresolved")
+    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call", "other_run", "parks_run", "is_unresolved", "is_confirmed")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -191,6 +191,7 @@ class StepView(_message.Message):
     OTHER_RUN_FIELD_NUMBER: _ClassVar[int]
     PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
     IS_UNRESOLVED_FIELD_NUMBER: _ClassVar[int]
+    IS_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     path: str
     node: str
     kind: str
@@ -215,7 +216,8 @@ class StepView(_message.Message):
     other_run: str
     parks_run: bool
     is_unresolved: bool
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ..., parks_run: bool = ..., is_unresolved: bool = ...) -> None: ...
+    is_confirmed: bool
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ..., parks_run: bool = ..., is_unresolved: bool = ..., is_confirmed: bool = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies", "note")

@@ -6,7 +6,8 @@ among those, hence the tables. They name classes by package, so that no library 
 
 A failure to connect is definite, although it is often caused by a timeout or a reset too. It therefore excuses the
 exceptions below it, but only those that a networking library has caught. One that other code has caught belongs to an
-earlier request, as when a task tries again in its `except` block.
+earlier request, as when a task tries again in its `except` block. Nor is it definite after a redirect, since
+the server may have processed the first request.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final
 
+from graft.plan import Node
 from graft.usercode.outcomes import NoEffect, OutcomeUnknown
 
 _HTTPX: Final = ("httpx", "httpx2", "httpcore", "httpcore2")
@@ -53,21 +55,32 @@ _UNSENT: Final[dict[str, tuple[str, ...]]] = {
 _CONNECTING: Final = frozenset({("socket", "create_connection"), ("http", "connect"), ("smtplib", "connect")})
 """The functions of the standard library that connect. It has no exception classes for their failures."""
 
+_REDIRECTING: Final = frozenset({("requests", "resolve_redirects"), ("urllib", "http_error_302")})
+"""The functions that send a request only to follow a redirect."""
+
+_REDIRECT_LOOPS: Final = frozenset({("aiohttp", "_request"), *((name, "_send_handling_redirects") for name in _HTTPX)})
+"""The functions that also send the first request, and collect the redirects in their variable `history`."""
+
 _NETWORKING: Final = frozenset({*_LOST, "aiohappyeyeballs", "contextlib", "socket", "urllib"})
 
 _GATEWAY_STATUSES: Final = (502, 504)
 _STATUS_ATTRIBUTES: Final = ("status_code", "status", "http_status")
 
 
+def leaves_in_doubt(node: Node, error: BaseException) -> bool:
+    """Return whether a task has lost a response, if its effect matters."""
+    return (node.effect == "once" or node.undo is not None) and shows_lost_response(error)
+
+
 def shows_lost_response(error: BaseException) -> bool:
     """Return whether an exception leaves it unknown if a request has had its effect."""
-    pending = [(error, False)]
-    seen: set[tuple[int, bool]] = set()
+    pending = [(error, False, False)]
+    seen: set[tuple[int, bool, bool]] = set()
     while pending:
-        error, is_excused = pending.pop()
-        if (id(error), is_excused) in seen or isinstance(error, NoEffect):
+        error, is_excused, is_redirected = pending.pop()
+        if (id(error), is_excused, is_redirected) in seen or isinstance(error, NoEffect):
             continue
-        seen.add((id(error), is_excused))
+        seen.add((id(error), is_excused, is_redirected))
         if isinstance(error, OutcomeUnknown) or _has_gateway_status(error):
             return True
         frames = [frame for frame, _ in walk_tb(error.__traceback__)]
@@ -75,10 +88,16 @@ def shows_lost_response(error: BaseException) -> bool:
         is_connecting = any((_package_of(frame), frame.f_code.co_name) in _CONNECTING for frame in frames)
         table = _table_of(error)
         is_unsent = is_excused or is_connecting or table is _UNSENT
-        if table is _LOST and not is_unsent:
+        is_redirected = is_redirected or any(map(_follows_redirect, frames))
+        if (table is _LOST and not is_unsent) or (is_unsent and is_redirected):
             return True
-        pending.extend((inner, is_unsent) for inner in _inner_exceptions(error))
+        pending.extend((inner, is_unsent, is_redirected) for inner in _inner_exceptions(error))
     return False
+
+
+def _follows_redirect(frame: FrameType) -> bool:
+    function = (_package_of(frame), frame.f_code.co_name)
+    return function in _REDIRECTING or (function in _REDIRECT_LOOPS and bool(frame.f_locals.get("history")))
 
 
 def _inner_exceptions(error: BaseException) -> Iterator[BaseException]:

@@ -28,7 +28,7 @@ effect = "once"
 output = "none"
 run = 'echo "$GRAFT_IDEMPOTENCY_KEY" >> ledger'
 """
-CHECKED = ONCE + """check.run = 'grep -qxF "$GRAFT_IDEMPOTENCY_KEY" ledger'\n"""
+CHECKED = ONCE + """check_delay = "0s"\ncheck.run = 'grep -qxF "$GRAFT_IDEMPOTENCY_KEY" ledger'\n"""
 CHARGE = '[nodes.charge]\nneeds = ["review"]'
 SAGA = f"{REVIEW}{CHARGE}{CHECKED}undo.run = 'echo refund >> ledger'\n"
 SCHEDULED = """

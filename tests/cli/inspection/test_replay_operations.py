@@ -54,7 +54,7 @@ effect  = "once"
 """
 BILL, KILLED = ONCE % "", ONCE % "test -e tried || { touch tried; kill -9 $$; };"
 YES, NO, UNKNOWN, BROKEN = (
-    f"check = {{ run = '''{command}''', output = 'json' }}"
+    f"check = {{ run = '''{command}''', output = 'json' }}\ncheck_delay = '0s'"
     for command in ("""echo '{"n": 2}' """, "exit 1", "echo null", "kill -9 $$")
 )
 GIVES = """

@@ -20,6 +20,7 @@ if [ -e pid ]; then echo paid >> ledger; exit; fi
 {first_attempt}
 '''
 check.run = 'if grep -qs "^State:.[^ZX]" "/proc/$(cat pid)/status"; then echo alive >> ledger; fi; exit 1'
+check_delay = "0s"
 """
 LINGER = "sh -c 'echo $$ > new; mv new pid; exec sleep 100'"
 

@@ -17,6 +17,7 @@ PAY = """
 run = 'echo "${ORDER:-}" >> payments; kill -9 $$'
 effect = "once"
 retry = { on = ["exit.75"], max_lost = 1 }
+check_delay = "0s"
 """
 RESULT = '\n[outputs]\npay = "${ pay.out }"\n'
 RECORD = 'returns = { n = "int" }\n'

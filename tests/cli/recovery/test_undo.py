@@ -180,7 +180,7 @@ def test_user_resolves_uncertain_step(graft: Graft, write: Any, answer: tuple[st
     ],
 )
 def test_check_resolves_uncertain_step(graft: Graft, write: Any, check: str, then: list[str]) -> None:
-    write("flow.toml", ONCE.format(check=check))
+    write("flow.toml", ONCE.format(check=check + "\n    check_delay = '0s'"))
     write(
         "bank.py",
         """
@@ -209,6 +209,7 @@ def test_timed_out_function_cannot_take_effect_after_check(graft: Graft, write: 
         effect = "once"
         timeout = "1s"
         check = "bank:was_paid"
+        check_delay = "0s"
         """,
     )
     write(

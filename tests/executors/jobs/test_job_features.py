@@ -36,6 +36,7 @@ when = false
 python = "steps:crash"
 effect = "once"
 check = "steps:check"
+check_delay = "0s"
 [nodes.last]
 executor = "process"
 run = 'cat "$FILE" "$GRAFT_SCRATCH/checked"'

@@ -29,6 +29,7 @@ effect = "once"
 run = 'echo "$ID" >> ledger; while [ $WAIT$CHAOS_MEMBER = 0a ]; do sleep 0.2; done'
 env = { ID = "${ params.id }-${ item }", WAIT = "${ params.wait - item }" }
 check.run = 'grep -qx "$ID" ledger'
+check_delay = "0s"
 check.env = { ID = "${ params.id }-${ item }" }
 """
 UNCHECKED = """

@@ -19,6 +19,7 @@ effect = "once"
 run = 'echo "$ID" >> ledger; until test $WAIT != 0 -o -e open; do sleep 0.1; done'
 env = { ID = "${ run.id }/charge[${ item }]", WAIT = "${ params.stop - item }" }
 check.run = 'grep -qxF "$ID" ledger'
+check_delay = "0s"
 """
 SAGA = """
 params.code = { type = "int" }

@@ -24,7 +24,7 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
-from graft.statuses import POSSIBLE_EFFECT
+from graft.statuses import POSSIBLE_EFFECT, UNUSED_RESULT
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem
@@ -76,6 +76,10 @@ def lines(item: InboxItem, now: int, location: Location) -> Iterator[list[Span]]
     elif item.kind == POSSIBLE_EFFECT and item.path:
         yield [(f"  graft resolve {target} --did --result JSON{flags}", ""), ("    or --did-not", "dim")]
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    if the run will not be retried", "dim")]
+    elif item.kind == UNUSED_RESULT and item.path:
+        command = f"  graft retry {quote(item.run_id)} --from {quote(item.path)}{flags}"
+        yield [(command, ""), ("    once the run has finished; uses the result without repeating the step", "dim")]
+        yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    if the flow does not need it", "dim")]
     elif item.is_notice:
         yield [(f"  graft dismiss {quote(item.run_id)}{flags}", ""), ("    once you have dealt with it", "dim")]
     elif item.kind == "signal":

@@ -287,7 +287,8 @@ def _variables(node: Node, *, own: bool = False) -> set[str]:
     """Return the variables to save for the undo of `node`: the step's `own` attributes, or the others."""
     if node.undo is None:
         return set()
-    names = names_read(evolve(node.undo, for_each=node.for_each, repeat=node.repeat))
+    readers = filter(None, (node.undo, node.undo.check))
+    names = [name for task in readers for name in names_read(evolve(task, for_each=node.for_each, repeat=node.repeat))]
     return {
         name for name in names if name not in ("run", "state", ARGUMENTS) and name.startswith(f"{node.name}.") == own
     }

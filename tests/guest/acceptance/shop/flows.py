@@ -41,7 +41,7 @@ def find_charge(ctx):
     return ledger.is_paid(ctx.run_id) and f"receipt of {ctx.run_id}"
 
 
-@graft.task(effect="once", check=find_charge)
+@graft.task(effect="once", check=find_charge, check_delay=0)
 async def charge(ctx, quote: Quote) -> str:
     record(ctx, "charge")
     await ledger.ahold(ctx.run_id, "before-payment")

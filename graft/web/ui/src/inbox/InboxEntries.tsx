@@ -27,6 +27,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   store_full: ["Store full", "danger", OctagonAlert],
   reassigned_key: ["Map items changed", "warning", CircleHelp],
   possible_effect: ["May have taken effect", "warning", CircleHelp],
+  unused_result: ["Took effect", "warning", CircleHelp],
   not_undone: ["Not undone", "warning", CircleHelp],
   failed_alias: ["Blocks its alias", "danger", OctagonAlert],
   unread: ["Unread messages", "warning", Radio],

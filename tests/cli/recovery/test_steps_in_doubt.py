@@ -1,0 +1,144 @@
+"""Lost responses of `once` steps and undos, as the commands show, resolve, retry and replay them."""
+
+from pathlib import Path
+
+import pytest
+
+FLOWS = """
+import asyncio, time
+from pathlib import Path
+from graft import Retry, flow, task
+
+def record(line):
+    with open("ledger", "a") as ledger:
+        print(line, file=ledger)
+
+def find(answer):
+    # The payment completes within the delay, however late the first check starts.
+    return answer and time.time() > Path("ledger").stat().st_mtime + 0.4 and "found"
+
+@task(effect="once", retry=Retry(2, initial="1ms", on=[OSError]))
+async def pay(answer=False):
+    record("pay")
+    raise TimeoutError("no response")
+
+def find_refund(ctx, order, account):
+    return f"{order} {account} {ctx.idempotency_key} {ctx.undoes_key}" in Path("ledger").read_text()
+
+@task(effect="once", check=find_refund)
+async def refund(ctx, order, account="main"):
+    record(f"{order} {account} {ctx.idempotency_key} {ctx.undoes_key}")
+    raise TimeoutError("no response")
+
+@task
+def book():
+    return "a"
+
+@task
+def ship():
+    assert Path("ok").exists()
+
+@flow
+async def found():
+    return await pay.using(check=find, check_delay="500ms")(True)
+
+@flow
+def found_dag():
+    pay.using(check=find, check_delay="500ms")(True)
+
+@flow
+def unchecked():
+    pay()
+
+@flow
+def absent():
+    pay.using(check=find, check_delay="300ms")()
+
+@flow
+async def fallback():
+    try:
+        receipt = await pay()
+    except TimeoutError:
+        receipt = "unpaid"
+    await ship()
+    return receipt
+
+@task(effect="once")
+async def decline(seconds):
+    record("declined")
+    await asyncio.sleep(seconds)
+    raise ValueError("declined")
+
+@flow
+def declined():
+    decline.map([0.1, 0.3])
+
+@flow
+async def booking():
+    await book()
+
+@flow
+async def undone():
+    await book().undo(refund, account="spare")
+    await book().undo(refund, "b")
+    await booking().undo(refund, "c", "spare")
+    await ship()
+
+@flow
+def undone_dag():
+    first = book().undo(refund, account="spare")
+    second = book().after(first).undo(refund, "b")
+    ship().after(book().after(second).undo(refund, "c", "spare"))
+"""
+
+
+@pytest.fixture
+def run(graft):
+    Path("bank.py").write_text(FLOWS)
+
+    def run_and_replay(name, code):
+        result = graft("run", f"bank.py:{name}", "--id", "r")
+        assert result.code == code, result.out + result.err
+        if f"async def {name}(" not in FLOWS:
+            replay = graft("replay", "r")
+            assert "matches the recording" in replay.out, replay.out + replay.err
+        return Path("ledger").read_text().splitlines()
+
+    return run_and_replay
+
+
+@pytest.mark.parametrize(("name", "code", "payments"), [("found", 0, 1), ("found_dag", 0, 1), ("absent", 1, 2)])
+def test_a_command_waits_for_a_delayed_check(run, name, code, payments):
+    assert run(name, code).count("pay") == payments
+
+
+@pytest.mark.parametrize("name", ["undone", "undone_dag"])
+def test_an_undo_has_the_effect_and_the_check_of_its_task(graft, run, name):
+    assert [line.split()[:2] for line in run(name, 1)] == [["c", "spare"], ["b", "main"], ["a", "spare"]]
+    assert "book.undo" in graft("show", "r").out
+    assert graft("retry", "r", "--plan").code == 0
+
+
+def test_a_confirmed_effect_is_reported_until_the_flow_gets_its_result(graft, run):
+    run("fallback", 1)
+    assert graft("resolve", "r/pay", "--did", "--result", '"receipt"').code == 0
+    Path("ok").touch()
+    assert "unpaid" in graft("retry", "r").out
+    assert "graft retry r --from pay" in graft("inbox").out
+    assert "did not get the result" in graft("explain", "r").out
+    preview = graft("retry", "r", "--from", "pay", "--plan").err
+    assert "recorded result is used: pay" in preview
+    assert "graft resolve" not in preview
+    assert "receipt" in graft("retry", "r", "--from", "pay").out
+    assert (graft("inbox").out, Path("ledger").read_text()) == ("", "pay\n")
+
+
+def test_a_definite_failure_of_a_cancelled_item_needs_no_resolution(graft, run):
+    run("declined", 1)
+    preview = graft("retry", "r", "--plan").err
+    assert "runs again" in preview
+    assert "graft resolve" not in preview
+
+
+def test_a_lost_response_without_a_check_is_not_retried(run):
+    assert run("unchecked", 1) == ["pay"]
