@@ -581,9 +581,7 @@ class Session:
             if view.status == "pending" and not self._location.is_remote:
                 await self._resume_successor(run_id)
             if view.status == "pending" and not is_explained:
-                is_explained = (await self._service.summary(run_id)).reason.endswith(NEEDS_KEYS)
-                if is_explained:
-                    await reply("notice", f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
+                is_explained = await self._explain_pending_request(reply, run_id)
             return view
 
         view = await self._poll(run_id, poll, lambda view: view.status != "pending", seconds)
@@ -597,6 +595,20 @@ class Session:
         run = await self._service.summary(run_id)
         if run.alias and run.status in FINAL:
             await self._resume_in_order(await self._service.resolve_alias(run.alias))
+
+    async def _explain_pending_request(self, reply: Reply, run_id: str) -> bool:
+        """Report if only an operator can make a run reply, and return whether so. Raises RunBlocked in a test."""
+        run = await self._service.summary(run_id)
+        if run.reason.endswith(NEEDS_KEYS):
+            await reply("notice", f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
+            return True
+        for item in await self._service.inbox() if run.is_parked else ():
+            if item.run_id == run.run_id and item.kind == "exception":
+                if self._location.is_temporary:
+                    raise RunBlocked(item, self._location.flags)
+                await reply("notice", f"run {run_id} is parked, so the request waits: {item.ask}")
+                return True
+        return False
 
     async def stream(self, reply: Reply, run_id: str, after: int, follow: bool) -> StreamPage:
         """Return the items after an offset. With `follow`, there are none only if the run has finished."""

@@ -36,6 +36,7 @@ STATES = {
     "machines": (8, "34c78477b531bc4b"),
     "members": (19, "141e46ae1b7b64d8"),
     "orphans": (18, "a236b741abfc6b04"),
+    "parking": (24, "37842e20baf6cfa9"),
     "peers": (10, "eb8a2e0ff5712ce7"),
     "predictions": (10, "da50b30cbb3a89d7"),
     "releases": (20, "63c27429e80221bd"),

@@ -16,7 +16,7 @@ from graft.api.operations import Approve, Reject, Request, Resume, Signal, answe
 from graft.app.data_directory import find_step
 from graft.app.interrupts import Interrupts
 from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.app.runs import find_target, only_pending_approval, resolve_run_id
+from graft.app.runs import find_target, last_event, only_pending_approval, resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.render.terminal import note, out_json
@@ -51,15 +51,27 @@ params_option = click.option("--params", metavar="JSON", help="With --start: the
 POLL_SECONDS = 0.05
 
 
-def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_json: bool) -> int:
-    """Submit a response. If the run is interrupted, resume it here and return its exit code."""
+def submit_response(
+    answer: Responder, location: Location, *, no_wait: bool, as_json: bool, signal: Signal | None = None
+) -> int:
+    """Submit a response. If the run is interrupted, resume it here and return its exit code.
+
+    If the response is a `signal`, the resumed flow validates it before it is reported as sent.
+    """
     from graft.cli.session import attach_to_run, run_with_service
 
     id, answered = secrets.token_hex(8), list[str]()  # holds the run id once the response is accepted
 
     async def body(engine: Service) -> int:
+        since = None
         if not answered:
             run_id, message = await answer(engine, id)
+            if signal and await _has_yet_to_react(engine, run_id):
+                since = await last_event(engine, run_id)
+                await engine.submit(Resume(run_id))
+                # Repeating the id delivers nothing, and raises the error if the flow's validators refuse the signal.
+                await engine.submit(evolve(signal, run_id=run_id, id=id))
+                message += f"\n{_describe_resume(engine, run_id)}"
             note(message)
             answered.append(run_id)
         run_id = answered[0]
@@ -72,10 +84,17 @@ def submit_response(answer: Responder, location: Location, *, no_wait: bool, as_
             await engine.submit(Resume(run_id))
         if engine.is_remote:
             return exit_codes.SUCCEEDED
-        return await attach_to_run(engine, run_id, interrupts, as_json=as_json, wait=not no_wait, flags=location.flags)
+        return await attach_to_run(
+            engine, run_id, interrupts, as_json=as_json, wait=not no_wait, flags=location.flags, since=since
+        )
 
     with Interrupts() as interrupts:
         return run_with_service(location, interrupts, body)
+
+
+async def _has_yet_to_react(engine: Service, run_id: str) -> bool:
+    """Return whether a run is interrupted, and has an async flow that has not seen its latest message."""
+    return (await engine.summary(run_id)).is_interrupted and (await engine.published(run_id)).is_behind
 
 
 def _describe_resume(engine: Service, run_id: str) -> str:
@@ -105,13 +124,7 @@ def approval_responder(
 def signal_responder(run: str, name: str, data: Any, start: tuple[str, dict[str, Any]] | None = None) -> Responder:
     async def answer(engine: Service, id: str) -> tuple[str, str]:
         run_id = await _send(engine, Signal(run, name, data, id), start)
-        message = f"sent {name} to {run_id}"
-        if (await engine.summary(run_id)).is_interrupted and (await engine.published(run_id)).is_behind:
-            # An async flow validates the signal once it runs. A repeat delivers nothing, and reports the outcome.
-            await engine.submit(Resume(run_id))
-            await engine.submit(Signal(run_id, name, data, id))
-            message += f"\n{_describe_resume(engine, run_id)}"
-        return run_id, message
+        return run_id, f"sent {name} to {run_id}"
 
     return answer
 
@@ -222,8 +235,9 @@ def signal(
     """
     if content is None and _is_json(location.data):  # other tools take the payload as `--data`
         content, location = location.data, evolve(location, data=os.environ.get("GRAFT_DATA", DEFAULT_DATA_DIRECTORY))
-    answer = signal_responder(run, name, _read(content), _start(flow, params))
-    return submit_response(answer, location, no_wait=no_wait, as_json=as_json)
+    data = _read(content)
+    answer = signal_responder(run, name, data, _start(flow, params))
+    return submit_response(answer, location, no_wait=no_wait, as_json=as_json, signal=Signal(run, name, data))
 
 
 @click.command("request")
