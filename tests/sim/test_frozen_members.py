@@ -9,6 +9,7 @@ TOML = """
 run = "./pay"
 effect = "once"
 check.run = "./was-paid"
+check_delay = "0s"
 """
 PYTHON = """
 from graft import flow, task
@@ -16,7 +17,7 @@ from graft import flow, task
 def was_paid() -> bool:
     return False
 
-@task(effect="once", check=was_paid, trust_check=True)
+@task(effect="once", check=was_paid, check_delay=0, trust_check=True)
 def pay() -> bool:
     return True
 

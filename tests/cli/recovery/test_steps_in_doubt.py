@@ -1,5 +1,7 @@
 """Lost responses of `once` steps and undos, as the commands show, resolve, retry and replay them."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -142,3 +144,11 @@ def test_a_definite_failure_of_a_cancelled_item_needs_no_resolution(graft, run):
 
 def test_a_lost_response_without_a_check_is_not_retried(run):
     assert run("unchecked", 1) == ["pay"]
+
+
+@pytest.mark.release
+def test_the_library_names_the_run_of_a_notice(tmp_path):
+    (tmp_path / "bank.py").write_text(FLOWS)
+    program = "import bank, graft; graft.run(bank.unchecked, id='r')"
+    result = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "warning: run r: pay: it may have taken effect" in result.stderr
