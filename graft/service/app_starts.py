@@ -52,7 +52,7 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     if version is None:
         return start
     start = evolve(start, retention=None)
-    if version.plan == hash:
+    if version.plan == hash or version.base == str(start.base):
         return start
 
     own = release_of(start.plan.stored_name, str(start.base))

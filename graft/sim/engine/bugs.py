@@ -134,8 +134,8 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
         "36",
         "a rollback leaves runs parked",
         "operations.releases:_untried_release",
-        "release.offered > run.moved",
-        "release.offered > run.moved and release.registered_at >= run.started_wall",
+        "> run.moved",
+        "> run.moved and release.registered_at >= run.started_wall",
     ),
     _bug(
         "37",
