@@ -213,9 +213,9 @@ def test_a_run_survives_a_release_that_moves_its_flow_and_drops_a_param(shared_d
         await graft.signal("go")
 
     @new.flow(name="order")
-    async def after(count: PositiveInt, currency: str = "EUR"):
+    async def after(count: PositiveInt):
         await graft.signal("go")
-        return f"{count} {currency}"
+        return f"{count} EUR"
 
     with old:
         run = graft.start(before, {"count": 2, "coupon": 5})
