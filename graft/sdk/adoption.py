@@ -22,7 +22,7 @@ IDLE_FACTOR: Final = 20  # ratio of the pause to the duration of a poll, which g
 
 
 async def adopt_runs(
-    service: Service, flows: Collection[str], resume: Callable[[str], Awaitable[None]], notify: Callable[[str], None]
+    service: Service, flows: Collection[str], resume: Callable[[str], Awaitable[object]], notify: Callable[[str], None]
 ) -> NoReturn:
     """Resume the interrupted runs of `flows`, which may change meanwhile. Raises Unreachable if the owner exits."""
     refused: set[str] = set()  # each is reported once

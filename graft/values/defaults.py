@@ -75,7 +75,8 @@ def _holds_default(instance: Any, field: Field) -> bool:
     if type(value) is field.factory:
         if field.factory in _EMPTY_FACTORIES:
             return not value
-        return 0 < len(default_fields(value)) == len(fields_of(field.factory))
+        cls: type = type(value)
+        return 0 < len(default_fields(value)) == len(fields_of(cls))
     # The comparison is the user's code, and that of arrays has no truth value.
     with suppress(Exception):
         return type(value) is type(field.default) and bool(value is field.default or value == field.default)
