@@ -140,7 +140,10 @@ def only_pending_approval(view: RunView) -> str:
             if pending
             else f"no step of run {view.run_id} is waiting"
         )
-        raise UsageError(f"{what} for approval", hint="list them with `graft inbox`, and name one as RUN/STEP")
+        hint = "list them with `graft inbox`, and name one as RUN/STEP"
+        if not pending and view.is_parked_by_exception:
+            hint = "the run is parked; if a message caused that, `graft inbox` shows the command that rejects it"
+        raise UsageError(f"{what} for approval", hint=hint)
     return pending[0]
 
 

@@ -67,6 +67,11 @@ async def account():
     async for request in graft.requests("deposit"):
         await request.reply(await key())
 
+@flow(on_error="park")
+async def divider():
+    async for request in graft.requests("divide", int):
+        await request.reply(1 / request.data)
+
 @flow
 async def listener():
     await note(await graft.signal("go"))
@@ -231,3 +236,15 @@ def test_a_signal_after_a_restore_returns_with_the_choice(graft):
     assert (sent.code, "graft choose-keys old r --data new" in sent.err) == (3, True)
     assert graft("choose-keys", "old", "r", "--data", "new").code == graft("resume", "r", "--data", "new").code == 0
     assert notes() == ["1"]
+
+
+@pytest.mark.slow
+def test_commands_explain_that_a_request_has_parked_its_run(graft, monkeypatch):
+    monkeypatch.setattr("graft.cli.commands.execution.approve.PARKED_POLL_SECONDS", 0.01)
+    assert graft("run", "repaired.py:divider", "--id", "r").code == 3
+    request = ("request", "r", "divide", "0", "--id", "zero", "--timeout")
+    assert graft(*request, "0").code == graft(*request, "soon").code == 2
+    assert graft(*request, "10ms").code == 3
+    assert "parked" in graft("resume", "r").err
+    assert "if you stop waiting, repeat it with --id zero" in graft(*request, "1s").err
+    assert "the command that rejects it" in graft("reject", "r").err

@@ -128,6 +128,17 @@ def test_older_code_ignores_a_new_param_only_at_its_default(shop, is_rollback):
         assert shop.finish("dry") is True
 
 
+def test_a_new_required_param_parks_until_it_has_a_default(shop):
+    with shop.working(flow_with("")):
+        shop.start_waiting("r")
+    with shop.working(flow_with("region: str")):
+        shop.run("r").signal("go")
+        shop.wait_parked("r", "`region`")
+        assert "no value for the param `region`" in shop.problems()["r"]
+    with shop.working(flow_with("region: str = 'eu'", "region")):
+        assert shop.run("r").result(timeout=120) == "eu"
+
+
 def test_a_renamed_param_parks_and_a_removed_one_does_not(shop):
     with shop.working(flow_with("amount: int | None = None")):
         shop.start_waiting("some", amount=500)

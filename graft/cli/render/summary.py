@@ -152,7 +152,7 @@ def _other_run_commands(view: RunView, flags: str) -> Iterator[tuple[str, str]]:
     for step in walk_steps(view.steps):
         if step.error is not None and step.error.type == peers.FAILED:
             yield f"graft logs {step.other_run}{flags}", "show the output of the other run that failed"
-            yield f"graft retry {step.other_run}{flags}", "retry that run, before this one"
+            yield f"graft retry {step.other_run}{flags}", "retry that run separately"
             return
 
 

@@ -203,6 +203,9 @@ class FlowHost(Services):
             bound = self._function.bind(params, constructed=dict.fromkeys(params, bool), decoder=decoder)
         except ArgumentProblem as problem:
             first, *others = map(str, problem.args)
+            missing = [name for name, param in self._function.params.items() if param.required and name not in params]
+            if self.release and missing:
+                first = f"the run has no value for the param `{missing[0]}`; give it a default"
             raise StepFailure("python.TypeError", first, "\n".join(others)) from None
         bound |= restore_defaults(self._flow, without_marks(params), decoder)
         return {name: decoder.stabilize(value) for name, value in bound.items()}

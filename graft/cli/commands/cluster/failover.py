@@ -7,9 +7,10 @@ import click
 from graft.app.cluster.failover import fail_over
 from graft.app.location import Location
 from graft.cli.commands.cluster.forced_failover import forced_options
-from graft.cli.commands.cluster.member import json_option, parse_timeout
+from graft.cli.commands.cluster.member import json_option
 from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
+from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out, out_json
 from graft.safe_text import plain_text
 

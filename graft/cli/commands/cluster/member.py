@@ -23,15 +23,15 @@ from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
+from graft.cli.options.timeouts import parse_timeout
 from graft.cli.read_session import read
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.apps import app_records, print_apps
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, flush, note, out, out_json
-from graft.errors import Denied, GraftError, Unreachable, UsageError
+from graft.errors import Denied, GraftError, Unreachable
 from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
-from graft.plan.types import convert
 from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -95,13 +95,6 @@ def wait(member: str, seconds: float, as_json: bool, location: Location) -> None
         out_json(member_record(view, stale=False))
     else:
         out(plain_text(f"{member} has joined and has the log up to {view.match}"))
-
-
-def parse_timeout(text: str) -> float:
-    try:
-        return max(0.0, float(text)) if text.replace(".", "", 1).isdecimal() else float(convert("duration", text))
-    except ValueError as error:
-        raise UsageError(f"--timeout: {error}", hint="for example, 30s or 2m") from None
 
 
 @command.command("add")

@@ -19,12 +19,14 @@ from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.app.runs import find_target, last_event, only_pending_approval, resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
+from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint
 from graft.statuses import FINAL, MANUAL
 
 if TYPE_CHECKING:
+    from graft.api.interaction import ReplyView
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
 
@@ -49,6 +51,7 @@ start_option = click.option(
 params_option = click.option("--params", metavar="JSON", help="With --start: the params of the run, as an object.")
 
 POLL_SECONDS = 0.05
+PARKED_POLL_SECONDS = 1.0
 
 
 def submit_response(
@@ -248,10 +251,10 @@ def signal(
 @click.option(
     "--timeout",
     "seconds",
-    type=click.IntRange(1, 1 << 31),
-    default=60,
-    metavar="SECONDS",
-    help="How long to wait for the reply (default: 60).",
+    default="60s",
+    metavar="DURATION",
+    callback=lambda _ctx, _param, text: parse_timeout(text),
+    help="How long to wait for the reply (default: 60s). A plain number is in seconds.",
 )
 @start_option
 @params_option
@@ -261,7 +264,7 @@ def request(
     name: str,
     content: str | None,
     id: str | None,
-    seconds: int,
+    seconds: float,
     flow: str | None,
     params: str | None,
     location: Location,
@@ -274,9 +277,10 @@ def request(
     """
     import trio
 
-    from graft.api.interaction import wait_for_reply
     from graft.cli.session import resume_if_interrupted, run_with_service
 
+    if seconds <= 0:
+        raise UsageError("--timeout must be greater than zero")
     operation = Request(run, name, _read(content, "request"), id or secrets.token_hex(8))
     start = _start(flow, params)
 
@@ -284,9 +288,9 @@ def request(
         run_id = await _send(engine, operation, start)
         await resume_if_interrupted(engine, run_id)
         with trio.move_on_after(seconds) as scope:
-            reply = await wait_for_reply(engine, run_id, operation.id)
+            reply = await _wait_for_reply(engine, run_id, operation.id, location)
         if scope.cancelled_caught:
-            note(f"run {run_id} has not replied in {seconds} s; repeat the request with --id {operation.id}")
+            note(f"run {run_id} has not replied in {seconds:g} s; repeat the request with --id {operation.id}")
             run = await engine.summary(run_id)
             if run.reason.endswith(NEEDS_KEYS):
                 note(f"it was restored, and is paused: {choose_keys_hint(run_id)}")
@@ -304,6 +308,18 @@ def request(
 
     with Interrupts() as interrupts:
         return run_with_service(location, interrupts, body)
+
+
+async def _wait_for_reply(engine: Service, run_id: str, id: str, location: Location) -> ReplyView:
+    """Wait for a reply, and report once if the run parks. The wait continues, since an operator may repair the run."""
+    from graft.api.interaction import wait_for_reply
+
+    while (reply := await engine.reply(run_id, id, PARKED_POLL_SECONDS)).status == "pending":
+        if (await engine.summary(run_id)).is_parked:
+            note(f"waiting for run {run_id}, which is parked: see `graft inbox{location.flags}`")
+            note(f"the request is kept; if you stop waiting, repeat it with --id {id}")
+            return await wait_for_reply(engine, run_id, id)
+    return reply
 
 
 def _is_busy(run: RunSummary) -> bool:
