@@ -19,6 +19,8 @@ def snapshot(value: Any, copies: dict[int, Any] | None = None, depth: int = 0) -
     cls = value.__class__
     if cls in (str, int, float, bool) or depth > MAX_DEPTH or cls.__module__.startswith(PACKAGE):
         return value
+    if isinstance(value, type):  # The metaclass of a msgspec struct would pass for a record class.
+        return value
     copies = {} if copies is None else copies
     if id(value) in copies:
         return copies[id(value)]
