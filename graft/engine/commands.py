@@ -176,6 +176,10 @@ class StartRun(Command):
     audit: Annotated[tuple[bytes, int] | None, Since(11)] = None  # see `AppendAudit`: a record, and the capacity
     first_signal: Annotated[FirstSignal | None, Since(12)] = None
     alias: Annotated[str, Since(13)] = ""
+    priority: Annotated[int, Since(14)] = 0
+    tenant: Annotated[str, Since(14)] = ""
+    delay_ms: Annotated[int, Since(14)] = 0  # the run stays queued for this long
+    due_wall: Annotated[int, Since(14)] = 0  # or until this time (Unix ms)
 
 
 class PeerStart(NamedTuple):

@@ -359,6 +359,10 @@ class Run(Record):
     has_read_alias_message: bool = False
     # The unread ones that are about to pass to the next run. They are no longer among `buffered_answers`.
     passing: tuple[BufferedAnswer, ...] = ()
+    priority: int = 0  # of its steps that have none of their own
+    tenant: str = ""  # the tenants of a flow take turns (`graft.engine.scheduler.fair_queue`)
+    # While a delay keeps it `queued`, when it is due (Unix ms). Until then it neither holds nor waits for a key.
+    due_wall: int = 0
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
