@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import graft as library
-from graft.api.operations import Request
+from graft.api.operations import Request, Resolve
 from graft.api.starts import Start
 from graft.app.flows.loading import compile_flow
 from graft.cli.commands.execution.pause import unpause_reviewed
@@ -72,6 +72,18 @@ async def divider():
     async for request in graft.requests("divide", int):
         await request.reply(1 / request.data)
 
+@task(effect="once")
+def pay():
+    raise TimeoutError("no response")
+
+@flow
+async def checkout():
+    await pay()
+
+@flow
+def checkout_dag():
+    pay()
+
 @flow
 async def listener():
     await note(await graft.signal("go"))
@@ -118,6 +130,17 @@ async def test_the_api_and_the_client_refuse_a_retry_past_a_cleanup(tmp_path):
             await force()
             await api.engine.wait("r")
     assert notes() == ["acquire", *["release"] * 4]
+
+
+@pytest.mark.parametrize("name", ["checkout", "checkout_dag"])
+async def test_the_preview_of_a_retry_keeps_a_confirmed_step(tmp_path, name):
+    async with open_api(tmp_path) as api:
+        await start(api, name, "r")
+        assert "pay" in (await api.read("/runs/r/retry-preview"))["rerun"]
+        await api.service.submit(Resolve("r", "pay", "did"))
+        preview = await api.read("/runs/r/retry-preview")
+    assert "pay" not in preview["rerun"]
+    assert (preview["kept"], preview["kept_count"]) == (["pay"], 1)
 
 
 async def test_the_api_and_the_client_choose_keys(tmp_path):

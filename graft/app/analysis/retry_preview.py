@@ -295,8 +295,7 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     if later:
         lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
         lines.append("    these followed the failure; to rerun them too, use --from with the step that failed")
-    reached = (step for scope in scopes for step in scope.steps if step.path in scope.rerun)
-    if confirmed := [step.path for step in reached if step.is_confirmed]:
+    if confirmed := _confirmed_steps(scopes):
         lines.append(f"  took effect, so its recorded result is used: {join_names(confirmed)}")
     if calls := _calls_of_other_runs(scopes):
         lines.append(f"  with equal arguments, uses the same run and sends nothing again: {join_names(calls)}")
@@ -310,6 +309,11 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     else:
         lines += _handlers_warning(view, scopes)
     return lines + _file_changed(view)
+
+
+def _confirmed_steps(scopes: Sequence[ReopenedScope]) -> list[str]:
+    """Return the paths of the steps that succeed with their recorded results instead of running again."""
+    return [step.path for scope in scopes for step in scope.steps if step.is_confirmed and step.path in scope.rerun]
 
 
 def _calls_of_other_runs(scopes: Sequence[ReopenedScope]) -> list[str]:
@@ -456,8 +460,9 @@ async def preview_retry(
     nested = {
         child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
     }
-    restarted = {step for scope in scopes for step in scope.rerun} - nested
-    retained = {step.path for scope in scopes for step in scope.kept}
+    confirmed = set(_confirmed_steps(scopes))
+    restarted = {step for scope in scopes for step in scope.rerun} - nested - confirmed
+    retained = {step.path for scope in scopes for step in scope.kept} | confirmed
     paths = [step.path for step in walk_steps(view.steps)]
     rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
     generation = view.generation + 1
