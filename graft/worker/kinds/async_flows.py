@@ -14,7 +14,7 @@ import os
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -29,7 +29,7 @@ from graft.async_flows.replay.divergence import Diverged
 from graft.async_flows.reports import Report
 from graft.async_flows.values.conversions import CoroutineOutdated
 from graft.errors import StorageError
-from graft.plan import ErrorRecord
+from graft.plan import DeclaredSecret, ErrorRecord
 from graft.plan.calls import JOURNAL, MAX_CAUSES, Activation, JournalPage, encode_activation, is_function
 from graft.usercode.functions import PythonFunction
 from graft.values import CodecError
@@ -329,6 +329,8 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
     activation = encode_activation(report.activation)
     if report.status == "cancelled":
         return Outcome("cancelled", adds=activation)
+    if not report.activation.restarts:
+        _hide_declared_secrets(attempt, host)
     error = report.error
     if error is None:
         try:
@@ -345,6 +347,25 @@ async def final_outcome(attempt: RunningAttempt, host: FlowHost, report: Report)
         stored = store_exception(error, attempt.redact_result, attempt.warn)
     attempt.exception = error
     return Outcome("failed", stored, attempt.record(_failure(attempt, error)), adds=_encode_failed(report))
+
+
+def _hide_declared_secrets(attempt: RunningAttempt, host: FlowHost) -> None:
+    """Redact the secrets that a function has declared while it ran, which its assignment cannot list.
+
+    This applies only to its result or error. The arguments of its steps and restarts may contain the same text as
+    ordinary data, since the function gets only a placeholder for such a secret.
+    """
+    values: set[str] = set()
+    for name, source in host.execution.loop.secrets.items():
+        # A source is validated only when the next step is called.
+        if "file" in source:
+            secret = DeclaredSecret(name, "file", str(source["file"]))
+        else:
+            secret = DeclaredSecret(name, "env", str(source.get("env", name)))
+        with suppress(StepFailure):
+            values.add(attempt.resources.secrets.resolve(secret, attempt.assignment.base))
+    if values:
+        attempt.hide(values)
 
 
 def _encode_failed(report: Report) -> bytes:
