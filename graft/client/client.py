@@ -619,20 +619,24 @@ class Client:
         """Return the fields that a run has published. See `Run.state`, also for `after`."""
         return to_state(await wait_for_state(self, await run_id_of(self, run_id), after))
 
-    async def request(self, run_id: str, name: str, data: Any = None, id: str = "") -> Any:
+    async def request(
+        self, run_id: str, name: str, data: Any = None, id: str = "", *, changed_fields: Sequence[str] = ()
+    ) -> Any:
         """Send a request to an async flow, and wait for its reply. Cancelling the call does not withdraw the request.
 
         Args:
             name: The name in `graft.requests`.
             data: The payload, as JSON data.
             id: An idempotency key. A repeated request is not handled again, and gets the same reply.
+            changed_fields: As in `signal`.
 
         Raises:
             RequestRejected: If the flow rejects it.
             UsageError: If `data` is too large or has the wrong type.
             RunConflict: If the flow ends or restarts without replying, or `id` belongs to a different request.
         """
-        request = await with_run_id(self, operations.Request(run_id, name, data, id or secrets.token_hex(8)))
+        request = operations.Request(run_id, name, data, id or secrets.token_hex(8), changed_fields=changed_fields)
+        request = await with_run_id(self, request)
         await self.submit(request)
         return (await wait_for_reply(self, request.run_id, request.id)).result()
 
@@ -797,18 +801,22 @@ class Client:
         """
         await self.submit(operations.Reject(run_id, path, reason, id, force))
 
-    async def signal(self, run_id: str, name: str | UUID, data: Any = None, id: str = "") -> None:
+    async def signal(
+        self, run_id: str, name: str | UUID, data: Any = None, id: str = "", *, changed_fields: Sequence[str] = ()
+    ) -> None:
         """Send a signal to the first step that waits for it, now or later.
 
         Args:
             name: The name of the signal.
             data: The payload, which becomes the step's result.
             id: An idempotency key, for callers that may repeat the call.
+            changed_fields: The fields of the payload that an app's release must have in order to read it, as
+                `module:Class.field`. `Run.signal` passes those that differ from their defaults.
 
         Raises:
             UsageError: If the flow has no such signal, or `data` has the wrong type.
         """
-        await self.submit(operations.Signal(run_id, name, data, id))
+        await self.submit(operations.Signal(run_id, name, data, id, changed_fields=changed_fields))
 
     async def resume(self, run_id: str) -> None:
         """Continue an interrupted or paused run.
