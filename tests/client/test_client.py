@@ -392,7 +392,7 @@ async def test_a_streamed_start_is_validated_and_idempotent(client: Client) -> N
 async def test_a_streamed_start_registers_a_collected_plan_again(
     client: Client, engine: Embedded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(PlanRegistry, "_is_registered", lambda *_: True)
+    monkeypatch.setattr(PlanRegistry, "_is_registered", lambda *_, **__: True)
     (started,) = [result async for result in client.start_many([Start(TINY)])]
     assert started.error is None
     assert (await engine.wait(started.run_id)).status == "succeeded"

@@ -61,7 +61,7 @@ from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
-from tests.async_flows import test_expiry, test_parking, test_predictions
+from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
 from tests.engine import test_peers, test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
@@ -472,7 +472,34 @@ async def parking(base: Path) -> None:
         assert await test_parking.reply(site, "c") == 1
 
 
+async def handover(base: Path) -> None:
+    """Pass an unread signal to the next run of an alias."""
+    async with open_cluster(base, "a", files=base / "files") as cluster:
+        site = Site(cluster, base)
+        await site.ready()
+        probe.reset()
+        for number in range(2):
+            await test_entities.send(site, test_entities.reads_one, number)
+        probe.open("go")
+        await test_entities.idle(site)
+        assert test_entities.numbers_read() == [0, 1]
+
+
+async def joint_retries(base: Path) -> None:
+    """Retry a run together with the failed child that it awaits."""
+    async with open_cluster(base, "a", files=base / "files") as cluster:
+        site = Site(cluster, base)
+        await site.ready()
+        probe.reset()
+        await site.fail(test_children.order)
+        probe.open("fixed")
+        await site.runs.retry("r")
+        assert await site.result() == ["booked", "shipped"]
+
+
 TOGETHER: Final = {
+    "handover": handover,
+    "joint_retries": joint_retries,
     "parking": parking,
     "predictions": predictions,
     "expiry": expiry,

@@ -87,7 +87,8 @@ def test_pytest_plugin_has_minimal_imports() -> None:
     (plugin,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"].values()
     code = f"import sys, {plugin}; print(*sorted(name for name in sys.modules if name.startswith('graft')))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    expected = ["graft", "graft.import_aliases", "graft.testing", "graft.testing.notices", plugin, "graft.version"]
+    testing = ["graft.testing", "graft.testing.inherited", "graft.testing.notices"]
+    expected = ["graft", "graft.import_aliases", *testing, plugin, "graft.version"]
     assert done.stdout.split() == expected
 
 

@@ -36,8 +36,8 @@ BUGS: Final[tuple[Bug, ...]] = (
         "23",
         "next step queued in a second log entry",
         "engine:Engine._section",
-        "dispatch.dispatch(s)\n        while",
-        "dispatch.dispatch(s) if s.index % 2 else None\n        while",
+        "dispatch.dispatch(s)",
+        "dispatch.dispatch(s) if s.index % 2 else None",
     ),
     _bug(
         "24",

@@ -10,6 +10,7 @@ from graft.interfaces import WriteBatch
 from graft.plan import Node
 from graft.plan.actions import PythonAction
 from graft.service.queries.history import RunReader
+from graft.statuses import POSSIBLE_EFFECT
 from graft.storage import MemoryStore
 from tests.engine.test_orphans import REFUND, deny, lost, started
 from tests.support.engines import EngineHarness, flow
@@ -42,7 +43,11 @@ def test_a_confirmation_is_promised_only_while_the_data_directory_exists(change,
         driven.cancel()
     change(driven)
     reader = reader_of(driven)
-    (item,), run = reader.inbox(), reader.run_view("r")
+    run = reader.run_view("r")
+    # The cancelled payment has a notice until its undo has run.
+    notices = [(item.path, item.kind) for item in reader.inbox() if item.is_notice]
+    assert notices == ([("pay", POSSIBLE_EFFECT)] if command == "retry" else [])
+    (item,) = [item for item in reader.inbox() if not item.is_notice]
     assert expected in item.ask
     assert item.ask.endswith(f"use `graft {command}`")
     assert ("is back" in item.ask) != ("old machine is off" in item.ask)

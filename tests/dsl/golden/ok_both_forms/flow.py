@@ -48,6 +48,7 @@ DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("sch
     schedules=[DAILY],
     triggers=[{"flow": "ingest"}],
     hosts="shared",
+    hold_alias=False,
     retention={"age": "30d"},
 )
 def rest(
