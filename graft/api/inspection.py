@@ -166,6 +166,7 @@ class CallRow:
         has_continued: True if it has failures, and the flow is known to have continued after all of them.
         request_id: The id of the request that it has received, or "".
         request_status: `replied`, `rejected` or `invalid` once that request has such an outcome, or "".
+        payload: An abbreviation of the signal or the request that it has received, or "".
     """
 
     path: str
@@ -187,6 +188,7 @@ class CallRow:
     has_continued: bool
     request_id: str
     request_status: str
+    payload: str = ""
 
 
 @frozen
@@ -337,6 +339,7 @@ class RetryEffect:
             with equal arguments.
         refusal: The reason why the retry is refused unless it is forced, or "".
         remedy: What to do about that.
+        children: The ids of the failed descendants that are retried too, once their parents await them.
     """
 
     rerun: tuple[str, ...]
@@ -344,6 +347,7 @@ class RetryEffect:
     kept_later: tuple[str, ...] = ()
     refusal: str = ""
     remedy: str = ""
+    children: tuple[str, ...] = ()
 
 
 @frozen

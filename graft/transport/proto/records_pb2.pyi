@@ -778,7 +778,7 @@ class CallLoop(_message.Message):
     def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ..., names: _Optional[_Iterable[str]] = ..., other_names: _Optional[int] = ..., line: _Optional[str] = ..., failures: _Optional[int] = ..., unfinished: _Optional[int] = ..., current: _Optional[_Iterable[_Union[CallRow, _Mapping]]] = ..., has_continued: bool = ...) -> None: ...
 
 class CallRow(_message.Message):
-    __slots__ = ("path", "kind", "status", "reason", "line", "arguments", "attempt", "started_at", "took_ms", "due_at", "other_run", "is_async_flow", "is_deadline", "failures", "undo_status", "parks_run", "has_continued", "request_id", "request_status")
+    __slots__ = ("path", "kind", "status", "reason", "line", "arguments", "attempt", "started_at", "took_ms", "due_at", "other_run", "is_async_flow", "is_deadline", "failures", "undo_status", "parks_run", "has_continued", "request_id", "request_status", "payload")
     PATH_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -798,6 +798,7 @@ class CallRow(_message.Message):
     HAS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_STATUS_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     path: str
     kind: str
     status: str
@@ -817,7 +818,8 @@ class CallRow(_message.Message):
     has_continued: bool
     request_id: str
     request_status: str
-    def __init__(self, path: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., reason: _Optional[str] = ..., line: _Optional[str] = ..., arguments: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., took_ms: _Optional[int] = ..., due_at: _Optional[int] = ..., other_run: _Optional[str] = ..., is_async_flow: bool = ..., is_deadline: bool = ..., failures: _Optional[int] = ..., undo_status: _Optional[str] = ..., parks_run: bool = ..., has_continued: bool = ..., request_id: _Optional[str] = ..., request_status: _Optional[str] = ...) -> None: ...
+    payload: str
+    def __init__(self, path: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., reason: _Optional[str] = ..., line: _Optional[str] = ..., arguments: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., took_ms: _Optional[int] = ..., due_at: _Optional[int] = ..., other_run: _Optional[str] = ..., is_async_flow: bool = ..., is_deadline: bool = ..., failures: _Optional[int] = ..., undo_status: _Optional[str] = ..., parks_run: bool = ..., has_continued: bool = ..., request_id: _Optional[str] = ..., request_status: _Optional[str] = ..., payload: _Optional[str] = ...) -> None: ...
 
 class RunAssessment(_message.Message):
     __slots__ = ("anomalies", "remaining_ms", "baseline_runs", "is_partial")
@@ -850,18 +852,20 @@ class Anomaly(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., path: _Optional[str] = ..., value: _Optional[int] = ..., usual: _Optional[int] = ..., message: _Optional[str] = ..., is_running: bool = ...) -> None: ...
 
 class RetryEffect(_message.Message):
-    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy")
+    __slots__ = ("rerun", "reopened", "kept_later", "refusal", "remedy", "children")
     RERUN_FIELD_NUMBER: _ClassVar[int]
     REOPENED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LATER_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
+    CHILDREN_FIELD_NUMBER: _ClassVar[int]
     rerun: _containers.RepeatedScalarFieldContainer[str]
     reopened: _containers.RepeatedScalarFieldContainer[str]
     kept_later: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
     remedy: str
-    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ...) -> None: ...
+    children: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rerun: _Optional[_Iterable[str]] = ..., reopened: _Optional[_Iterable[str]] = ..., kept_later: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., remedy: _Optional[str] = ..., children: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestView(_message.Message):
     __slots__ = ("id", "name", "status", "data", "is_omitted", "note", "received_at")
