@@ -15,6 +15,7 @@ from graft.app.analysis.inspection.records import FlowGrid, FlowTrends, GridCell
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.errors import UnknownRun
 from graft.plan.undo_blocks import undone_path
+from graft.plan.validators import is_validator
 from graft.statuses import BAD
 
 MAX_ROWS: Final = 300
@@ -62,7 +63,8 @@ async def read_grid(reader: RunReader, name: str, limit: int, now: int) -> FlowG
 
 def _cells(tree: OutlineTree, now: int) -> Iterator[tuple[str, GridCell]]:
     for step, _ in tree.walk():
-        if undone_path(step.path) is None:
+        is_internal = is_validator(step.node) and step.status not in BAD
+        if undone_path(step.path) is None and not is_internal:
             took = tree.view.step_ms(step, now)
             counts = tree.counts.get(step.path, {})
             yield step.path, GridCell(tree.view.condition_of(step), took, step.attempt, counts, step.parks_run)

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from graft.api.inspection import MAX_STEPS, RunOutline
 from graft.api.json_records import walk_steps
-from graft.api.runs import RunView, StepView
+from graft.api.runs import RunView, StepView, is_in_step
 from graft.app.analysis.inspection.nurseries import NURSERY, Nursery, nest
 from graft.app.analysis.inspection.records import GraphEdge, OperationName, RunDetail, RunGraph, RunLink, StepNode
 from graft.app.analysis.inspection.tree import OutlineTree
@@ -79,9 +79,18 @@ def _operations(view: RunView) -> Iterator[OperationName]:
         yield "pause"
     else:
         yield "unpause" if view.paused == MANUAL and not view.is_left else "resume"
-    is_parked = any(step.status == "waiting" and step.reason.startswith(GAVE_UP) for step in walk_steps(view.steps))
-    if is_parked or f": {GAVE_UP}" in (view.waiting or ""):  # the latter covers map items
+    if _has_step_that_gave_up(view):
         yield "retry"
+
+
+def _has_step_that_gave_up(view: RunView) -> bool:
+    if any(step.status == "waiting" and step.reason.startswith(GAVE_UP) for step in walk_steps(view.steps)):
+        return True
+    # An outline omits map items. `waiting` names them, but also the steps of awaited runs, as `RUN/STEP`.
+    reasons = (view.waiting or "").split("; ")
+    paths = [reason.partition(f": {GAVE_UP}")[0] for reason in reasons if f": {GAVE_UP}" in reason]
+    scopes = [step.path for step in view.steps if step.status not in FINAL and step.status != "waiting"]
+    return any(is_in_step(path, scope) for path in paths for scope in scopes)
 
 
 def run_graph(outline: RunOutline, root: str = "") -> RunGraph:
