@@ -1,7 +1,7 @@
 """Waiting for any number of runs with a bounded number of streams.
 
 A watch reports the end of a run at once, but it occupies one of the few thousand calls that a member allows. Only some
-waits therefore get one. The others share a poll that lists the unfinished runs, which members of all releases support.
+waits therefore get one. The others share a poll that lists their runs, which members of all releases support.
 Some watches are reserved for the first second of a wait, so that long waits do not slow down a quick run.
 """
 
@@ -15,6 +15,7 @@ from typing import Final
 import trio
 from attrs import Factory, define
 
+from graft.api.live_runs import live_among
 from graft.api.protocol import RunReader
 from graft.api.runs import RunOutcome, RunSummary
 from graft.errors import UnknownRun
@@ -117,7 +118,7 @@ class RunMonitor:
     async def _unfinished(self, run_ids: Collection[str]) -> dict[str, RunSummary]:
         runs: list[RunSummary] = []
         if len(run_ids) > MAX_WATCHES:
-            runs += await self._reader.live()
+            runs += await live_among(self._reader, run_ids)
         else:
             for run_id in run_ids:
                 with suppress(UnknownRun):

@@ -22,6 +22,17 @@ FAILING: Final = ("var", "failing")
 """The expression that selects the failed runs that still need attention. Older members reject it."""
 
 
+def comparison(name: str, operator: str, value: str | list[str]) -> Any:
+    """Return the expression that compares a field with a constant."""
+    constant = ("const", value) if isinstance(value, str) else ("list", *(("const", item) for item in value))
+    return ("compare", ("var", name), ((operator, constant),))
+
+
+IS_PARKED: Final = ("var", "parked")
+IS_PAUSED: Final = comparison("paused", "!=", "")  # This includes interrupted runs.
+OUTSIDE_APPS: Final = comparison("app", "==", "")
+
+
 @frozen
 class RunQuery:
     """A filter for runs. A run must satisfy every condition.

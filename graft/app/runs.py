@@ -7,7 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from graft.api.json_records import walk_steps
+from graft.api.live_runs import find_live, live_including
 from graft.api.protocol import MAX_SUGGESTION_RUNS, RunReader, Service, run_id_of
+from graft.api.run_query import IS_PAUSED, OUTSIDE_APPS
 from graft.app.cooperation.related_runs import RelatedRuns
 from graft.app.data_directory import LAST, match_run_id
 from graft.errors import ErrorCode, NoQuorum, RunConflict, UnknownRun, UsageError
@@ -188,15 +190,16 @@ async def choose_run_to_resume(source: RunReader, name: str | None, notify: Call
             raise RunConflict(f"run {run_id} has already finished: {status}", hint=hint)
         return run_id
     # Paused runs must be named, and those of apps are never interrupted.
-    live = [run for run in await source.live() if run.paused != MANUAL and not run.app]
+    live = [run for run in await live_including(source, OUTSIDE_APPS) if run.paused != MANUAL and not run.app]
     live.sort(key=lambda run: HOOK_MARK in run.run_id)  # prefer a run to its newer hooks
     candidates = [run for run in live if run.paused] or live
     # Resuming a run resumes those that it started.
-    started = {run.run_id for run in await RelatedRuns(source).descendants([run.run_id for run in candidates])}
+    descendants = await RelatedRuns(source).descendants_outside_apps([run.run_id for run in candidates])
+    started = {run.run_id for run in descendants}
     unfinished = [run.run_id for run in candidates if run.run_id not in started]
-    if not unfinished and (paused := [run for run in await source.live() if run.paused]):
+    if not unfinished and (paused := [run for run in await live_including(source, IS_PAUSED) if run.paused]):
         raise UsageError(f"run {paused[0].run_id} was {paused[0].reason}", hint="pass its id to resume it anyway")
-    if not unfinished and (apps := [run.app for run in await source.live()]):
+    if not unfinished and (apps := [run.app for run in await find_live(source, limit=1)]):
         hint = f"the runs of the app {apps[0]} continue by themselves whenever it has a worker"
         raise UsageError("there is no run to resume", hint=hint)
     if not unfinished:

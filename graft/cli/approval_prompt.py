@@ -57,9 +57,7 @@ async def prompt_for_approvals(engine: Service, view: RunView, after: int, inter
     resolved = False
     with trio.CancelScope() as leaving:  # Ctrl-C leaves the approvals pending
         interrupts.listen(lambda: later(leaving.cancel), lambda: later(leaving.cancel))
-        for item in [
-            entry for entry in await engine.inbox() if entry.run_id == view.run_id and entry.kind == "approval"
-        ]:
+        for item in [entry for entry in await engine.inbox(view.run_id) if entry.kind == "approval"]:
             resolved = await _Prompt(engine, view, item).ask(after) or resolved
     if leaving.cancelled_caught:
         note("")  # end the prompt's line

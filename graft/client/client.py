@@ -470,9 +470,16 @@ class Client:
     async def resources(self, *, stale: bool = False) -> Sequence[ResourceView]:
         """List the pools and the concurrency keys that are in use."""
 
-    @remote
-    async def inbox(self, *, stale: bool = False) -> Sequence[InboxItem]:
-        """List up to 1000 steps, runs, schedules and triggers that are waiting for a user, oldest first."""
+    async def inbox(self, run_id: str = "", *, stale: bool = False) -> Sequence[InboxItem]:
+        """List up to 1000 steps, runs, schedules and triggers that are waiting for a user, oldest first.
+
+        If there are more, every flow's kinds of items are represented, and failures and approvals take precedence.
+        With a `run_id`, only the items of that run are listed.
+        """
+        run_id = await run_id_of(self, run_id)
+        items: Sequence[InboxItem] = await self._request("inbox", run_id=run_id, stale=stale)
+        # An older member returns the items of all runs.
+        return tuple(item for item in items if run_id in ("", item.run_id))
 
     @remote
     async def cached(self, node: str = "", *, stale: bool = False) -> Sequence[CachedView]:

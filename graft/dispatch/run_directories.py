@@ -134,7 +134,7 @@ class RunDirectories(MemberObserver):
                     self._discard(paths.bundles)
 
     def _is_unfinished(self, number: int) -> bool:
-        run = self._host.engine.state.runs.get(number)
+        run = self.find_run(number)
         return run is not None and run.status not in FINAL
 
     def _paths(self, name: str) -> RunPaths:

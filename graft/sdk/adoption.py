@@ -12,8 +12,9 @@ from typing import Final, NoReturn
 
 import trio
 
+from graft.api.live_runs import live_including
 from graft.api.protocol import Service
-from graft.api.run_query import RunQuery
+from graft.api.run_query import IS_PAUSED
 from graft.errors import Rejected, StorageError, UsageError
 
 MIN_POLL_SECONDS: Final = 1.0
@@ -45,11 +46,9 @@ async def adopt_runs(
 
 
 async def _find_interrupted(service: Service, flows: Collection[str]) -> list[str]:
-    """Return the ids of the interrupted runs, with the oldest of each flow first."""
-    run_ids = []
+    """Return the ids of the interrupted runs, oldest first."""
     try:
-        for name in list(flows):
-            run_ids += [run.run_id async for run in service.find(RunQuery(name=name, live=True)) if run.is_interrupted]
+        paused = await live_including(service, IS_PAUSED) if flows else ()
     except Rejected:  # a server that is starting or has no quorum
         return []
-    return run_ids[::-1]
+    return [run.run_id for run in reversed(paused) if run.name in flows and run.is_interrupted]

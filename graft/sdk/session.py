@@ -198,7 +198,7 @@ class Session:
         run_ids = self._resumed
         self._resumed = set()
         if run_ids and not self._location.is_remote:
-            await self._resume_all(await RelatedRuns(self._service).descendants(run_ids), notify)
+            await self._resume_all(await RelatedRuns(self._service).descendants_outside_apps(run_ids), notify)
 
     async def _resume_all(self, runs: Iterable[RunSummary], notify: Callable[[str], None]) -> None:
         for run_id in await resume_all(self._service, runs, notify):
@@ -228,12 +228,12 @@ class Session:
         finished = [run_id for run_id, is_finished in self._runs.items() if is_finished]
         if not finished or (has_unfinished and len(finished) < MAX_FINISHED):
             return has_unfinished
-        descendants = await RelatedRuns(self._service).descendants(finished)
+        descendants = await RelatedRuns(self._service).descendants_outside_apps(finished)
         for run_id in finished:
             if self._runs[run_id]:  # It has not been retried meanwhile.
                 del self._runs[run_id]
         for run in descendants:
-            if not (run.app or run.is_interrupted):
+            if not run.is_interrupted:
                 self._track(run.run_id)
         return bool(self._runs)
 
@@ -602,8 +602,8 @@ class Session:
         if run.reason.endswith(NEEDS_KEYS):
             await reply("notice", f"run {run_id} was restored, and is paused: {choose_keys_hint(run_id)}")
             return True
-        for item in await self._service.inbox() if run.is_parked else ():
-            if item.run_id == run.run_id and item.kind == "exception":
+        for item in await self._service.inbox(run.run_id) if run.is_parked else ():
+            if item.kind == "exception":
                 if self._location.is_temporary:
                     raise RunBlocked(item, self._location.flags)
                 await reply("notice", f"run {run_id} is parked, so the request waits: {item.ask}")
@@ -764,9 +764,8 @@ class Session:
                 if awaited is None:
                     waiting = None
                     continue
-                blocked = await self._lookups.get("inbox", self._blocked_runs)
-                items = [blocked[id] for id in (run_id, *awaited) if id in blocked]
-                item = max(items, key=self._is_failure, default=None)
+                blocked = await self._blocked_runs([run_id, *awaited])
+                item = max(blocked.values(), key=self._is_failure, default=None)
                 if item is not None and self._is_failure(item):
                     raise RunBlocked(item, self._location.flags)
                 own = blocked.get(run_id)
@@ -789,10 +788,15 @@ class Session:
         # Outside a test, another release may yet continue a run that the current one cannot.
         return item.kind in BLOCKING_KINDS or (item.kind == "unreplayable" and self._location.is_temporary)
 
-    async def _blocked_runs(self) -> dict[str, InboxItem]:
+    async def _blocked_runs(self, run_ids: Iterable[str]) -> dict[str, InboxItem]:
         """Return each run's oldest failure, or else an item that waits for a worker."""
-        items = [item for item in reversed(await self._service.inbox()) if item.kind in (*BLOCKING_KINDS, *APP_KINDS)]
-        return {item.run_id: item for item in sorted(items, key=self._is_failure)}
+        blocked = {}
+        for run_id in run_ids:
+            async with self._fetches:
+                inbox = await self._service.inbox(run_id)
+            if items := [item for item in inbox if item.kind in (*BLOCKING_KINDS, *APP_KINDS)]:
+                blocked[run_id] = max(items, key=self._is_failure)
+        return blocked
 
 
 def _needs_user(view: RunView) -> bool:

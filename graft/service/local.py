@@ -200,8 +200,8 @@ class LocalService(StateReader):
     async def _catch_up(self) -> None:
         await self.read_barrier(lease=False)
 
-    async def inbox(self) -> Sequence[InboxItem]:
-        return visible_inbox(await super().inbox(), self._roles)
+    async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
+        return visible_inbox(await super().inbox(run_id), self._roles)
 
     def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
         events = self._runs.watch(

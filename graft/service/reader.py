@@ -251,8 +251,8 @@ class StateReader(ABC):
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
         return self._history.artifacts(self._stored_run(run_id))
 
-    async def inbox(self) -> Sequence[InboxItem]:
-        return self._local(self._history.inbox(self._now(), self.namespace))
+    async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
+        return self._local(self._history.inbox(self._now(), self.namespace, run_id=run_id and self._stored_run(run_id)))
 
     async def replay_outline(self, run_id: str) -> ReplayOutline:
         return self._history.replays.outline(self._stored_run(run_id))

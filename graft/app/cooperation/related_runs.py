@@ -1,6 +1,6 @@
 """The search for the runs that a run has started or waits for, and their resumption.
 
-A run records only its starter, so its descendants are found by following the starters of all unfinished runs.
+A run records only its starter, so its descendants are found by following the starters of unfinished runs.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ from contextlib import aclosing
 from operator import attrgetter
 
 from graft.api.json_records import walk_steps
+from graft.api.live_runs import live_among, live_including, live_since
 from graft.api.operations import Resume
 from graft.api.protocol import RunReader, Service
+from graft.api.run_query import IS_PAUSED, OUTSIDE_APPS
 from graft.api.runs import RunSummary, RunView
 from graft.errors import Denied, Rejected, RunConflict, StorageError, UnknownRun, UsageError
 from graft.formatting import counted, join_names
@@ -67,8 +69,12 @@ class RelatedRuns:
 
         `since` is a time before which none of `run_ids` started, which shortens the search.
         """
-        live = await self._reader.live()
-        return await self._descendants_among(live, run_ids, since)
+        return await self._descendants_among(await live_since(self._reader, since), run_ids, since)
+
+    async def descendants_outside_apps(self, run_ids: Collection[str]) -> list[RunSummary]:
+        """Like `descendants`, without the runs of apps, which depend on no process of the caller."""
+        live = [run for run in await live_including(self._reader, OUTSIDE_APPS) if not run.app]
+        return await self._descendants_among(live, run_ids, 0)
 
     async def _descendants_among(
         self, live: Sequence[RunSummary], run_ids: Collection[str], since: int
@@ -134,12 +140,11 @@ class RelatedRuns:
             return
 
         addressed = {step.other_run for run in receivers for step in walk_steps(run.steps) if step.other_run}
-        live = await self._reader.live()
-        partners = [*receivers, *(run for run in live if run.run_id in addressed)]
+        partners = [*receivers, *(await live_among(self._reader, addressed) if addressed else ())]
         roots = [await self._first_ancestor(run) for run in partners]
         root_ids = {root.run_id for root in roots}
-        senders = [run for run in live if run.run_id in root_ids]
-        senders += await self._descendants_among(live, root_ids, min(map(attrgetter("started_at"), roots)))
+        senders = [root for root in roots if root.status not in FINAL]
+        senders += await self.descendants(root_ids, min(map(attrgetter("started_at"), roots)))
         # The caller stops at the first run that can make progress.
         senders.sort(key=lambda run: run.waiting is not None)
         visited = {run.run_id for run in involved}
@@ -180,7 +185,7 @@ async def resume_all(service: Service, runs: Iterable[RunSummary], notify: Calla
 
 async def resume_related(service: Service, run_id: str, notify: Callable[[str], None]) -> list[str]:
     """Resume the interrupted runs that a run has started or waits for, transitively. Return their ids."""
-    live = await service.live()
+    live = await live_including(service, IS_PAUSED)
     if not any(run.is_interrupted and run.run_id != run_id for run in live):
         return []
 

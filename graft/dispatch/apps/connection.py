@@ -253,7 +253,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def _is_finished(self, number: int) -> bool:
         state = self._host.engine.state
-        run = state.runs.get(number)
+        run = state.runs.get(number) or self._host.view.run(number)
         # A member that is behind may not know of the run yet.
         return number < state.meta.next_run and (run is None or run.status in FINAL)
 

@@ -289,8 +289,12 @@ class RunReader:
         """List pools, concurrency keys and machine resources."""
         return [] if self._waits is None else list(self._waits.resources(namespace))
 
-    def inbox(self, now: int = 0, namespace: str | None = None, limit: int | None = MAX_INBOX) -> list[InboxItem]:
+    def inbox(
+        self, now: int = 0, namespace: str | None = None, limit: int | None = MAX_INBOX, *, run_id: str = ""
+    ) -> list[InboxItem]:
         """List what awaits user action, oldest first, omitting the waits that expired by `now` (wall ms)."""
+        if run_id:
+            return [item for item in self.inbox(now, namespace, None) if item.run_id == run_id][:limit]
         waits = chain(
             waiting_steps(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of),
             paused_runs(map(self._values.run, self._view.live_runs())),

@@ -455,10 +455,12 @@ class ResourcesReply(_message.Message):
     def __init__(self, resources: _Optional[_Iterable[_Union[_records_pb2.ResourceView, _Mapping]]] = ...) -> None: ...
 
 class InboxRequest(_message.Message):
-    __slots__ = ("read",)
+    __slots__ = ("read", "run_id")
     READ_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
     read: Read
-    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
+    run_id: str
+    def __init__(self, read: _Optional[_Union[Read, str]] = ..., run_id: _Optional[str] = ...) -> None: ...
 
 class InboxReply(_message.Message):
     __slots__ = ("items",)

@@ -59,8 +59,8 @@ class ConnectedBackend:
 
     @asynccontextmanager
     async def writing(self, caller: Caller) -> AsyncIterator[Service]:
-        async def inbox() -> Sequence[InboxItem]:
-            return visible_inbox(await self.service.inbox(), roles_in(caller.roles, caller.namespace))
+        async def inbox(run_id: str = "") -> Sequence[InboxItem]:
+            return visible_inbox(await self.service.inbox(run_id), roles_in(caller.roles, caller.namespace))
 
         async def submit(operation: Operation) -> None:
             await check_environment(self.service, self.location, operation)

@@ -31,7 +31,7 @@ class InboxList:
 
 async def list_inbox(reader: RunReader, run_id: str = "", limit: Limit = 1000, cursor: Cursor = "") -> InboxList:
     """List approvals, uncertain and parked steps, paused runs, and what a recovery has paused, oldest first."""
-    items = [item for item in await reader.inbox() if run_id in ("", item.run_id)]
+    items = await reader.inbox(run_id)
     return InboxList(*paginate(items, _sort_key, limit, cursor))
 
 

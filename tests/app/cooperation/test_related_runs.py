@@ -14,8 +14,10 @@ class Reader:
             for at, (run_id, starter, is_live) in enumerate(runs)
         }
 
-    async def live(self):
-        return [run for run in reversed(self.runs.values()) if run.status == "running"]
+    async def find(self, query, limit=None):
+        for run in reversed(self.runs.values()):
+            if run.status == "running":
+                yield run
 
     async def summary(self, run_id):
         if run_id not in self.runs:

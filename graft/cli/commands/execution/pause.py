@@ -62,9 +62,12 @@ def pause(runs: tuple[str, ...], reason: str, location: Location) -> int:
 
 async def unpause_reviewed(engine: Service, reason: str, flags: str) -> int:
     """Unpause every run that a recovery paused for review. After an interruption, this continues with the rest."""
+    from graft.api.live_runs import live_including
+    from graft.api.run_query import IS_PAUSED
     from graft.engine.suspects import MAY_BE_UNDONE
 
-    run_ids = [run.run_id for run in await engine.live() if run.paused and run.reason.endswith(MAY_BE_UNDONE)]
+    paused = await live_including(engine, IS_PAUSED)
+    run_ids = [run.run_id for run in paused if run.paused and run.reason.endswith(MAY_BE_UNDONE)]
     if not run_ids:
         note("no run is paused for review")
     elif not engine.is_remote:
