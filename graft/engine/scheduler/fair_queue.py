@@ -12,14 +12,14 @@ Service times are sequence numbers stored in the run and flow records. Before `F
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Generator, Iterable, Iterator, KeysView, Set
-from typing import Final, Generic, TypeVar
+from collections.abc import Generator, Iterable, Iterator, Set
+from typing import Final, TypeVar
 
 import msgspec
 
 from graft.engine.graph import QueueLine, Requirements, Uses
 from graft.engine.records import Spread
+from graft.engine.scheduler.ordered import Ordered
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.scheduler.queue import ReadyQueue
 from graft.ids import StepKey
@@ -34,7 +34,6 @@ SlotClass = tuple[str, Eligibility, Amounts]
 """A node kind, its eligible members and its resource needs. All lines of a class have a free member, or none do."""
 
 Name = TypeVar("Name", int, str)
-Child = TypeVar("Child")
 
 
 def is_aging_start(number: int) -> bool:
@@ -56,80 +55,29 @@ class Rank(msgspec.Struct, frozen=True):
         return self.priority, self.run
 
 
-class _Ordered(Generic[Name, Child]):
-    """A mapping sorted by a sequence number per entry."""
-
-    def __init__(self) -> None:
-        self._children: dict[Name, tuple[int, Child]] = {}
-        self._order: list[tuple[int, Name]] = []
-        self._names: list[Name] = []  # parallel to `_order`, for fast filtering
-
-    def names(self) -> KeysView[Name]:
-        return self._children.keys()
-
-    def get(self, name: Name) -> Child | None:
-        entry = self._children.get(name)
-        return None if entry is None else entry[1]
-
-    def number(self, name: Name) -> int:
-        return self._children[name][0]
-
-    def put(self, name: Name, child: Child, number: int) -> None:
-        self._children[name] = (number, child)
-        self._insert((number, name))
-
-    def remove(self, name: Name) -> None:
-        number, _ = self._children.pop(name)
-        self._delete((number, name))
-
-    # Entries usually move from the front to the back, which needs no search.
-
-    def _insert(self, entry: tuple[int, Name]) -> None:
-        order = self._order
-        at = len(order) if not order or order[-1] < entry else bisect_left(order, entry)
-        order.insert(at, entry)
-        self._names.insert(at, entry[1])
-
-    def _delete(self, entry: tuple[int, Name]) -> None:
-        order = self._order
-        at = 0 if order[0] == entry else bisect_left(order, entry)
-        del order[at], self._names[at]
-
-    def move(self, name: Name, number: int) -> None:
-        """Change an entry's sequence number, if it is present."""
-        entry = self._children.get(name)
-        if entry is not None and entry[0] != number:
-            before, child = entry
-            self._children[name] = (number, child)
-            self._delete((before, name))
-            self._insert((number, name))
-
-    def in_order(self) -> Iterator[tuple[int, Name, Child]]:
-        """Yield `(number, name, child)` in order."""
-        for number, name in self._order:
-            yield number, name, self._children[name][1]
-
-    def first_in(self, names: Set[Name]) -> tuple[int, Name] | None:
-        """Return the number and name of the first entry that is in `names`."""
-        if self._children.keys().isdisjoint(names):  # linear in the smaller set
-            return None
-        name = next(filter(names.__contains__, self._names))
-        return self._children[name][0], name
-
-    def __len__(self) -> int:
-        return len(self._children)
-
-
-_Heads = _Ordered[int, None]
+_Heads = Ordered[int, None]
 """A run's lines, ordered by the position of its first step in each."""
 
 
 class _Flow:
-    """A flow's queued runs, and their count per line."""
+    """A flow's queued runs in the order of their last service: all of them, and those of each line."""
 
     def __init__(self) -> None:
-        self.runs: _Ordered[int, _Heads] = _Ordered()
-        self.lines: dict[int, int] = {}
+        self.runs: Ordered[int, _Heads] = Ordered()
+        self.lines: dict[int, Ordered[int, None]] = {}
+
+    def first_run(self, lines: Set[int]) -> tuple[int, int]:
+        """Return `(last served, run)` for the next run that has a step in `lines`. There must be one."""
+        served, run = self.runs.first()
+        if not self.runs[run].names().isdisjoint(lines):
+            return served, run
+        return min(self.lines[line].first() for line in self.lines.keys() & lines)
+
+    def served(self, run: int, number: int) -> None:
+        if (heads := self.runs.get(run)) is not None:
+            self.runs.move(run, number)
+            for line in heads.names():
+                self.lines[line].move(run, number)
 
 
 class _LineGroup:
@@ -182,9 +130,10 @@ class FairQueue:
         self._numbers: dict[QueueLine, int] = {}
         self._lines: dict[int, QueueLine] = {}
         self._last = 0  # latest line number
-        self._levels: dict[int, _Ordered[str, _Flow]] = {}  # by priority
+        self._levels: dict[int, Ordered[str, _Flow]] = {}  # by priority
         self._steps: ReadyQueue[tuple[int, int, int], StepKey] = ReadyQueue()  # by line, priority and run
         self._ranks: dict[int, dict[tuple[int, str, int], None]] = {}  # priorities, flows and runs in a line
+        self._lengths: dict[int, int] = {}  # by line
 
     # Insertion and removal
 
@@ -203,21 +152,22 @@ class FairQueue:
 
     def _push(self, line: QueueLine, item: StepKey, position: int, rank: Rank) -> None:
         number = self._numbers.get(line) or self._add_line(line)
-        is_last = self._steps.push((number, rank.priority, rank.run), item, position)
+        key = (number, rank.priority, rank.run)
+        self._steps.push(key, item, position)
+        self._lengths[number] += 1
         ranks = self._ranks[number]
         at = (rank.priority, rank.flow, rank.run)
         if at not in ranks:
             ranks[at] = None
             self._add_rank(number, rank, position)
-        elif not is_last:
-            heads = self._heads(*at)
-            if position < heads.number(number):
-                heads.move(number, position)
+        elif self._steps.head(key)[0] == position:
+            self._heads(*at).move(number, position)
 
     def _add_line(self, line: QueueLine) -> int:
         self._last = number = self._last + 1
         self._numbers[line], self._lines[number] = number, line
         self._ranks[number] = {}
+        self._lengths[number] = 0
         group = self._groups.get(line.requirements)
         if group is None:
             group = self._groups[line.requirements] = _LineGroup()
@@ -241,17 +191,17 @@ class FairQueue:
         return bundle
 
     def _add_rank(self, line: int, rank: Rank, position: int) -> None:
-        level = self._levels.setdefault(rank.priority, _Ordered())
+        level = self._levels.setdefault(rank.priority, Ordered())
         flow = level.get(rank.flow)
         if flow is None:
             flow = _Flow()
             level.put(rank.flow, flow, rank.flow_served)
         heads = flow.runs.get(rank.run)
         if heads is None:
-            heads = _Ordered()
+            heads = Ordered()
             flow.runs.put(rank.run, heads, rank.run_served)
         heads.put(line, None, position)
-        flow.lines[line] = flow.lines.get(line, 0) + 1
+        flow.lines.setdefault(line, Ordered()).put(rank.run, None, flow.runs.number(rank.run))
 
     def _heads(self, priority: int, flow: str, run: int) -> _Heads:
         flow_queue = self._levels[priority].get(flow)
@@ -266,10 +216,9 @@ class FairQueue:
             return
         number = self._numbers.get(line, 0)
         key = (number, rank.priority, rank.run)
-        if not self._steps.has_line(key):
-            return
-        self._steps.discard(key, item)
-        self._update_head(number, rank.priority, rank.flow, rank.run)
+        if self._steps.discard(key, item):
+            self._lengths[number] -= 1
+            self._update_head(number, rank.priority, rank.flow, rank.run)
 
     def _update_head(self, line: int, priority: int, flow: str, run: int) -> None:
         key = (line, priority, run)
@@ -286,7 +235,7 @@ class FairQueue:
         heads.remove(line)
         if not len(heads):
             flow_queue.runs.remove(run)
-        flow_queue.lines[line] -= 1
+        flow_queue.lines[line].remove(run)
         if not flow_queue.lines[line]:
             del flow_queue.lines[line]
         if not flow_queue.lines:
@@ -300,7 +249,7 @@ class FairQueue:
 
     def _drop_line(self, number: int) -> None:
         line = self._lines.pop(number)
-        del self._numbers[line], self._ranks[number]
+        del self._numbers[line], self._ranks[number], self._lengths[number]
         self.unblocked.discard(number)
         group, bundle = self._groups[line.requirements], self._bundles[line.uses]
         group.lines.remove(number)
@@ -335,7 +284,7 @@ class FairQueue:
         for level in self._levels.values():
             flow_queue = level.get(flow)
             if flow_queue is not None:
-                flow_queue.runs.move(run, number)
+                flow_queue.served(run, number)
                 level.move(flow, number)
 
     def single_run_line(self) -> tuple[QueueLine, int] | None:
@@ -354,6 +303,7 @@ class FairQueue:
         key = (number, priority, run)
         try:
             while self._steps.has_line(key):
+                self._lengths[number] -= 1
                 yield self._steps.pop(key)
         finally:
             self._update_head(number, priority, flow, run)
@@ -430,11 +380,11 @@ class FairQueue:
         for _, _, flow in self._levels[priority].in_order():
             if flow.lines.keys().isdisjoint(lines):
                 continue
-            for served, run, heads in flow.runs.in_order():
-                first = heads.first_in(lines)
-                if first is not None:
-                    position, line = first
-                    return served, position, line, self._steps.head((line, priority, run))[1]
+            served, run = flow.first_run(lines)
+            first = flow.runs[run].first_in(lines)
+            assert first is not None, f"run {run} has no step in these lines"
+            position, line = first
+            return served, position, line, self._steps.head((line, priority, run))[1]
         return None
 
     # Queries
@@ -451,12 +401,28 @@ class FairQueue:
         """True if the queued steps have different priorities."""
         return len(self._levels) > 1
 
-    def steps_in(self, line: QueueLine) -> list[StepKey]:
-        """Return the steps of a line in arrival order."""
+    def count_in(self, line: QueueLine) -> int:
+        """Count the steps of a line."""
+        if self.only is not None:
+            return int(self.only[0] == line)
+        return self._lengths[self._numbers[line]] if line in self._numbers else 0
+
+    def steps_in(self, line: QueueLine, enough: int | None = None) -> list[StepKey]:
+        """Return the steps of a line in arrival order. With `enough`, stop after the run that reaches that count."""
         number = self._numbers[line]
-        ranks = self._ranks[number]
-        entries = [entry for priority, _, run in ranks for entry in self._steps.waiting((number, priority, run))]
+        entries: list[tuple[int, StepKey]] = []
+        for priority, run in self._runs_in(number):
+            entries += self._steps.waiting((number, priority, run))
+            if enough is not None and len(entries) >= enough:
+                break
         return [item for _, item in sorted(entries)]
+
+    def _runs_in(self, line: int) -> Iterator[tuple[int, int]]:
+        """Yield the priorities and runs of a line, in an order that is the same on every member."""
+        for priority in sorted(self._levels, reverse=True):
+            for _, _, flow in self._levels[priority].in_order():
+                if line in flow.lines:
+                    yield from ((priority, run) for _, run in flow.lines[line].entries())
 
     def lines_using(self, pool: str) -> set[int]:
         """Return the lines that use a pool."""
@@ -497,7 +463,7 @@ class FairQueue:
         return before + _interleaved(in_flow, rank.flow, others)
 
     def _count(self, heads: _Heads, lines: Set[int], priority: int, run: int) -> int:
-        return sum(len(self._steps.waiting((line, priority, run))) for line in heads.names() & lines)
+        return sum(self._steps.count((line, priority, run)) for line in heads.names() & lines)
 
     def __contains__(self, item: StepKey) -> bool:
         return item in self._steps or (self.only is not None and self.only[1] == item)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Hashable, Iterator
+from itertools import islice
 from typing import Generic, TypeVar
+
+from graft.engine.scheduler.ordered import Ordered
 
 Item = TypeVar("Item", bound=Hashable)
 Line = TypeVar("Line", bound=Hashable)
@@ -13,67 +15,49 @@ Line = TypeVar("Line", bound=Hashable)
 class ReadyQueue(Generic[Line, Item]):
     """Queues whose order depends only on positions, never on insertion order.
 
-    Pushes are almost always in order; a line that receives one out of order is sorted lazily.
-
     Invariant: an item is in at most one line, and empty lines are dropped.
     """
 
     def __init__(self) -> None:
-        # An OrderedDict pops its head in O(1) and forgets any item in O(1); a plain dict walks over dead heads.
-        self._lines: dict[Line, OrderedDict[Item, int]] = {}
-        self._last: dict[Line, int] = {}  # the highest position that was pushed to the line
-        self._unsorted: set[Line] = set()
+        self._lines: dict[Line, Ordered[Item, None]] = {}
+        self._length = 0
 
-    def push(self, line: Line, item: Item, position: int) -> bool:
-        """Add an item, and return whether its position is the highest that the line has seen."""
+    def push(self, line: Line, item: Item, position: int) -> None:
         waiting = self._lines.get(line)
         if waiting is None:
-            waiting = self._lines[line] = OrderedDict()
-            self._last[line] = position
-        elif position < self._last[line]:
-            self._unsorted.add(line)
-        else:
-            self._last[line] = position
-        assert item not in waiting, f"{item} is already queued"
-        waiting[item] = position
-        return position == self._last[line]
+            waiting = self._lines[line] = Ordered()
+        waiting.put(item, None, position)
+        self._length += 1
 
     def head(self, line: Line) -> tuple[int, Item]:
         """Return the first position and item of a non-empty line."""
-        if line in self._unsorted:
-            self._sort(line)
-        item, position = next(iter(self._lines[line].items()))
-        return position, item
-
-    def _sort(self, line: Line) -> None:
-        self._unsorted.discard(line)
-        self._lines[line] = OrderedDict(sorted(self._lines[line].items(), key=lambda pair: pair[1]))
+        return self._lines[line].first()
 
     def pop(self, line: Line) -> Item:
-        if line in self._unsorted:
-            self._sort(line)
-        waiting = self._lines[line]
-        item, _ = waiting.popitem(last=False)
-        if not waiting:
-            self._drop(line)
+        _, item = self._lines[line].first()
+        self._remove(line, item)
         return item
 
-    def discard(self, line: Line, item: Item) -> None:
-        """Remove `item` from `line`, if present."""
-        waiting = self._lines.get(line)
-        if waiting is None:
-            return
-        waiting.pop(item, None)
+    def discard(self, line: Line, item: Item) -> bool:
+        """Remove `item` from `line`, and return whether it was there."""
+        is_present = line in self._lines and item in self._lines[line].names()
+        if is_present:
+            self._remove(line, item)
+        return is_present
+
+    def _remove(self, line: Line, item: Item) -> None:
+        waiting = self._lines[line]
+        waiting.remove(item)
+        self._length -= 1
         if not waiting:
-            self._drop(line)
+            del self._lines[line]
 
-    def _drop(self, line: Line) -> None:
-        del self._lines[line], self._last[line]
-        self._unsorted.discard(line)
+    def count(self, line: Line) -> int:
+        return len(self._lines.get(line, ()))
 
-    def waiting(self, line: Line) -> list[tuple[int, Item]]:
-        """Return a line's `(position, item)` pairs, unsorted."""
-        return [(position, item) for item, position in self._lines.get(line, {}).items()]
+    def waiting(self, line: Line, limit: int | None = None) -> list[tuple[int, Item]]:
+        """Return a line's first `(position, item)` pairs in order, or all of them."""
+        return list(islice(self._lines[line].entries(), limit)) if line in self._lines else []
 
     def lines(self) -> list[Line]:
         """Return the non-empty lines in creation order."""
@@ -86,11 +70,11 @@ class ReadyQueue(Generic[Line, Item]):
         return line in self._lines
 
     def __contains__(self, item: Item) -> bool:
-        return any(item in line for line in self._lines.values())
+        return any(item in line.names() for line in self._lines.values())
 
     def __len__(self) -> int:
-        return sum(map(len, self._lines.values()))
+        return self._length
 
     def __iter__(self) -> Iterator[Item]:
         for line in self._lines.values():
-            yield from line
+            yield from line.names()
