@@ -22,6 +22,7 @@ from graft.engine import (
     jobs,
     loops,
     members,
+    run_counts,
     scopes,
     steps,
     uncertainty,
@@ -197,6 +198,7 @@ class Engine:
                 dispatch.dispatch(s)
                 if not (s.agenda or s.repaired_scopes):
                     break
+            run_counts.update(s)
         except (MemoryError, RecursionError):
             raise
         except Exception as error:
@@ -214,6 +216,7 @@ class Engine:
         if run is not None and run.status not in FINAL:
             s.begin()
             pause_start.pause(s, run, INTERNAL, f"entry {s.index}: {reason}"[:500])
+            run_counts.update(s)
             s.commit()
 
     # Command handlers, which return a rejection reason or None
@@ -497,6 +500,7 @@ class Engine:
 
     def _remove(self, command: RemoveRuns) -> str | None:
         self._result = removal.remove(self.state, command)
+        run_counts.drop_idle(self.state)
         return None
 
     def _sweep(self, command: SweepRun) -> str | None:

@@ -363,6 +363,12 @@ class Run(Record):
     tenant: str = ""  # the tenants of a flow take turns (`graft.engine.scheduler.fair_queue`)
     # While a delay keeps it `queued`, when it is due (Unix ms). Until then it neither holds nor waits for a key.
     due_wall: int = 0
+    # How `graft.engine.run_counts` counts it while it is unfinished, and the steps that decide that.
+    activity: str = ""
+    running_steps: int = 0
+    queued_steps: int = 0
+    # The wall time since which it has lacked a slot, or 0.
+    queued_since: int = 0
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -828,6 +834,32 @@ class Flow(NamedRecord):
 
     runs: int = 0  # live runs
     served: int = 0
+
+
+class MinuteCounts(NamedTuple):
+    """The runs of a flow that started or finished in one minute of wall time."""
+
+    minute: int
+    started: int
+    succeeded: int
+    failed: int
+    cancelled: int
+
+
+class RunCounts(NamedRecord):
+    """A flow's unfinished runs by `Run.activity`, and its recent starts and outcomes (`graft.engine.run_counts`)."""
+
+    type_tag = "counts"
+
+    app: str = ""
+    queued: int = 0
+    running: int = 0
+    waiting: int = 0
+    minutes: tuple[MinuteCounts, ...] = ()  # oldest first
+
+    @property
+    def unfinished(self) -> int:
+        return self.queued + self.running + self.waiting
 
 
 # Deployments, schedules and triggers

@@ -42,6 +42,7 @@ from graft.engine.records import (
     Record,
     Release,
     Run,
+    RunCounts,
     Schedule,
     Scope,
     Step,
@@ -174,6 +175,7 @@ class State:
         self.receipts = self._add_table(StoredReceipt)
         self.pools = self._add_table(Pool)  # by full name
         self.flows = self._add_table(Flow)  # those with live runs
+        self.run_counts = self._add_table(RunCounts)  # by flow
         self.schedules = self._add_table(Schedule)
         self.deployments = self._add_table(Deployment)  # by flow
         self.triggers = self._add_table(Trigger)
@@ -255,6 +257,10 @@ class State:
         self.edit(record)
         record.deleted = True
         self.unindex(record)
+
+    def edits(self) -> list[tuple[Record, tuple[Any, ...] | None]]:
+        """Return the records that this section has changed, each with its earlier fields, or None if it is new."""
+        return self._journal.copy()
 
     def drop_scope(self, scope: Scope) -> None:
         """Delete a scope for a retry, keeping a copy so that old events still resolve to paths."""
