@@ -246,6 +246,7 @@ def _describe_preview(run: RunView, preview: RetryPreview) -> Iterator[str]:
     yield f"retry {run.run_id} ({run.name}) on version {preview.version}, generation {preview.generation}"
     for label, paths, count in (
         ("runs", preview.rerun, preview.rerun_count),
+        ("also retries these runs, when it awaits them", preview.children, preview.children_count),
         ("keeps", preview.kept, preview.kept_count),
         ("removed", preview.removed, len(preview.removed)),
     ):

@@ -36,6 +36,7 @@ from graft.async_flows.unwinding import unwinding_position
 from graft.async_flows.values.converted_names import ConvertedNames
 from graft.async_flows.values.received import ReceivedValues
 from graft.errors import UsageError
+from graft.formatting import truncate
 from graft.plan.calls import MAX_CALLS, MAX_TEXT, WARNING_CALLS, Call, JournalPage
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
@@ -264,7 +265,7 @@ class StepLoop(FlowLoop):
             after=call.after,
             sleep_ms=sleep_ms,
             is_deadline=isinstance(call, LoopTimer),
-            summary=summary[:MAX_SUMMARY].encode(errors="replace").decode(),
+            summary=truncate(summary, MAX_SUMMARY).encode(errors="replace").decode(),
             unwinds=unwinding_position(0 if task is None else task.unwinds),
             python=divergence.PYTHON_VERSION,
             drew_at=self.randomness.drew_at,
@@ -383,6 +384,6 @@ def _summarize(arguments: dict[str, Any], size: int) -> str:
         return f"{size:,} bytes of arguments"
     parts = []
     for name, value in arguments.items():
-        text = msgspec.json.encode(displayed(value))[:MAX_SUMMARY].decode(errors="ignore")
+        text = msgspec.json.encode(displayed(value)).decode()
         parts.append(f"{name}={text}")
     return ", ".join(parts)

@@ -348,12 +348,12 @@ async def changing(case: str):
 @pytest.mark.parametrize("case", CHANGES)
 async def test_a_divergence_shows_the_first_difference(local, case):
     error = await parked_error(local, changing, case=case)
-    assert error.title.endswith(CHANGES[case][2])
+    assert f"{CHANGES[case][2]}; earlier, " in error.title
 
 
 async def test_a_divergence_shows_the_option_of_a_command_that_differs(local):
     error = await parked_error(local, changing, case="command")
-    assert error.title.endswith('`env` was "old", and is now "new"')
+    assert 'history: `env` was "old", and is now "new"; earlier' in error.title
 
 
 async def test_a_divergence_names_a_changed_python_version(local, monkeypatch):

@@ -40,6 +40,7 @@ from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
 from graft.plan.added_nodes import GROUP
 from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.plan.undo_blocks import undone_path
+from graft.plan.validators import is_validator
 from graft.statuses import ANSWERS, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 
 if TYPE_CHECKING:
@@ -244,7 +245,7 @@ def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dic
         step
         for scope in scopes
         for step in scope.kept
-        if step.status == "succeeded" and step.kind not in EFFECT_FREE_KINDS
+        if step.status == "succeeded" and step.kind not in EFFECT_FREE_KINDS and not _is_internal(step)
     ]
     near = {path.rpartition("/")[0] for path in ran}  # the handlers' scopes
     paths = [step.path for step in retained] if ran else []
@@ -265,6 +266,9 @@ def check_retry(view: RunView, path: str | None) -> None:
         if not parked and path is not None:
             hint = f"see `graft show {view.run_id}`; only steps that gave up can be retried before the run finishes"
             raise RunConflict(f"{path} of run {view.run_id} is not waiting for a retry", hint=hint)
+        if not parked and view.awaited_run:
+            hint = f"it waits for run {view.awaited_run}: see `graft explain {view.run_id}`"
+            raise RunConflict(f"run {view.run_id} has not finished", hint=hint)
         if not parked:
             raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
     if path is None and view.status == "succeeded":
@@ -289,8 +293,10 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
         f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in rerun]) or 'nothing'}",
         *_inside_lines(scopes),
     ]
+    if effect is not None and effect.children:
+        lines.append(f"  also retries these runs, when it awaits them: {join_names(effect.children)}")
     later = () if effect is None else effect.kept_later
-    if kept := [step.path for step in root.kept if step.path not in later]:
+    if kept := [step.path for step in root.kept if step.path not in later and not _is_internal(step)]:
         lines.append(f"  keeps: {join_names(kept)}")
     if later:
         lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
@@ -365,7 +371,12 @@ def upgrade_hint(view: RunView, file: str, flow: str, fixed: str = "plan") -> li
 
 def _rerun_steps(root: ReopenedScope) -> list[StepView]:
     """Return the top-level steps that rerun, excluding undos."""
-    return [step for step in root.steps if step not in root.kept]
+    return [step for step in root.steps if root.is_opened(step) and not _is_internal(step)]
+
+
+def _is_internal(step: StepView) -> bool:
+    """Return whether a step only validates a param, and is not the reason for the retry."""
+    return is_validator(step.node) and step.status not in BAD
 
 
 def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undone: Sequence[str]) -> str:
@@ -392,6 +403,7 @@ class RetryPreview:
         version: The deployed version that the retry would use, if it is a stored one.
         run_version: The one that the run uses now, likewise.
         current_version: The current version of the flow, if it is deployed.
+        children: The ids of the first 200 failed descendants that are retried too, once their parents await them.
     """
 
     generation: int
@@ -405,6 +417,8 @@ class RetryPreview:
     version: int | None = None
     run_version: int | None = None
     current_version: int | None = None
+    children: list[str] = Factory(list)
+    children_count: int = 0
 
 
 @frozen
@@ -463,10 +477,21 @@ async def preview_retry(
     confirmed = set(_confirmed_steps(scopes))
     restarted = {step for scope in scopes for step in scope.rerun} - nested - confirmed
     retained = {step.path for scope in scopes for step in scope.kept} | confirmed
-    paths = [step.path for step in walk_steps(view.steps)]
+    paths = [step.path for step in walk_steps(view.steps) if not _is_internal(step)]
     rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
     generation = view.generation + 1
-    return RetryPreview(generation, rerun[:MAX_PATHS], len(rerun), kept[:MAX_PATHS], len(kept), warnings, removed)
+    children = [] if effect is None else list(effect.children)
+    return RetryPreview(
+        generation,
+        rerun[:MAX_PATHS],
+        len(rerun),
+        kept[:MAX_PATHS],
+        len(kept),
+        warnings,
+        removed,
+        children=children[:MAX_PATHS],
+        children_count=len(children),
+    )
 
 
 def _has_step(view: RunView, path: str) -> bool:

@@ -48,9 +48,9 @@ class InvalidOptions(Diverged):
 
 def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: set[int], *, is_edited: bool) -> Diverged:
     """Return the error for a function that did `recorded` earlier, and does `replayed` now."""
-    message = f"the flow does not match its history: earlier, {recorded}; now, {replayed}"
-    if difference:
-        message += f"; {difference}"
+    # The difference comes first, because the abbreviated calls may look equal, and lists show only the start.
+    parts = filter(None, (difference, f"earlier, {recorded}", f"now, {replayed}"))
+    message = f"the flow does not match its history: {'; '.join(parts)}"
     rule = _EDIT_RULE if is_edited else _RULE
     others = sorted(recorded_pythons - {0, PYTHON_VERSION})
     if not others:

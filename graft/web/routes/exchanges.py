@@ -1,4 +1,4 @@
-"""Routes that list a run's requests and the runs that it has started, and describe the requests that it takes."""
+"""Routes that list a run's requests and the runs that it has started, and describe the messages that it takes."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ class StartedRunList:
 
 @frozen
 class RequestForm:
-    """A name under which a run takes requests.
+    """A name under which a run takes requests or signals.
 
     Attributes:
-        is_awaited: True if the run is waiting for one now. Otherwise a request is buffered.
+        is_awaited: True if the run is waiting for one now. Otherwise a message is buffered.
         type: The type of its data, such as `list[int]`.
         fields: The fields of the data, if that is a record with known fields.
         value: The data as a single field, if it is not such a record.
@@ -62,7 +62,7 @@ class RequestForm:
 
 @frozen
 class RequestForms:
-    """The requests that a run waits for, followed by those that its recent steps have waited for."""
+    """The requests or the signals that a run waits for, followed by those of its other recent or pending steps."""
 
     items: list[RequestForm]
 
@@ -84,11 +84,22 @@ async def list_started_runs(reader: RunReader, run_id: str, limit: Limit = 50, c
 
 async def list_request_forms(reader: RunReader, run_id: str) -> RequestForms:
     """Describe the requests that a run takes, and the type of their data."""
+    return await _read_forms(reader, run_id, of_requests=True)
+
+
+async def list_signal_forms(reader: RunReader, run_id: str) -> RequestForms:
+    """Describe the signals that a run takes, and the type of their data."""
+    return await _read_forms(reader, run_id, of_requests=False)
+
+
+async def _read_forms(reader: RunReader, run_id: str, *, of_requests: bool) -> RequestForms:
     view = (await reader.inspect(OutlineQuery(run_id))).view
     waiting = {step.path: step.reason for step in walk_steps(view.steps) if step.status == "waiting"}
     forms: dict[str, RequestForm] = {}
     for path, node in run_nodes(view).items():
-        if isinstance(node.action, WaitAction) and node.action.signal.startswith(REQUEST_PREFIX):
+        if not isinstance(node.action, WaitAction) or not node.action.signal:
+            continue
+        if node.action.signal.startswith(REQUEST_PREFIX) == of_requests:
             name = node.action.signal.removeprefix(REQUEST_PREFIX)
             if name not in forms or not forms[name].is_awaited:
                 forms[name] = _form(name, node.returns or "any", waiting.get(path, "").startswith(SIGNAL))
@@ -110,5 +121,6 @@ def _field(name: str, field_type: Type) -> ParamView:
 ROUTES = (
     Route("GET", "/runs/{run_id}/requests", list_requests, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/request-forms", list_request_forms, "Workflows/Inspect"),
+    Route("GET", "/runs/{run_id}/signal-forms", list_signal_forms, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/started", list_started_runs, "Workflows/Inspect"),
 )

@@ -155,19 +155,20 @@ def test_a_signal_is_validated_and_sent_once_despite_a_lost_response(open_run, p
     open_run("signal", f"deposit = {{ {wait} }}\nbalance = {{ needs = ['deposit'], {wait} }}", "/step/balance")
     button(page, "Send signal").click()
     dialog = page.get_by_role("dialog")
+    button(dialog, "Enter as JSON").click()
     for payload, error in (("{", "not valid JSON"), ('{"cents": "many"}', "cents")):
-        page.get_by_label("Payload").fill(payload)
+        dialog.get_by_label("Data").fill(payload)
         button(dialog, "Send signal").click()
         expect(dialog.get_by_role("alert")).to_contain_text(error)
 
     page.route("**/runs/signal/signal", lose_response, times=1)
-    page.get_by_label("Payload").fill('{"cents": 100}')
+    dialog.get_by_label("Data").fill('{"cents": 100}')
     button(dialog, "Send signal").click()
     expect(dialog.get_by_role("alert")).to_contain_text("not responding")
     confirm(page, "Send signal")
 
     button(page, "Send signal").click()
-    page.get_by_label("Payload").fill('{"cents": 4800}')
+    dialog.get_by_label("cents").fill("4800")
     confirm(page, "Send signal")
     expect(region(page, "Output")).to_contain_text("4800")
 

@@ -7,13 +7,19 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from graft.api.inspection import MAX_PAGE, CallEntry, CallLoop, CallQuery, CallRow, CallSlice
 from graft.api.runs import work_ms
 from graft.engine.driver.state.interaction import stored_reply, stored_request
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.errors import UsageError, unknown_step
+from graft.formatting import format_value
+from graft.plan.actions import WaitAction
 from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.records import Node
+from graft.plan.tags import displayed
 from graft.service.queries.inspection.call_index import CallIndex, CallIndexes, Stretch
 from graft.service.queries.inspection.states import Pacer, RunState
 from graft.service.queries.run_views import TreeBuilder
@@ -22,6 +28,8 @@ from graft.statuses import BAD, FINAL, NOTHING_TO_UNDO
 MAX_CURRENT: Final = 20
 MAX_LOOP_NAMES: Final = 8
 MAX_UNFINISHED_IN_LOOP: Final = 5
+MAX_PAYLOAD_CHARACTERS: Final = 200
+MAX_DECODED_BYTES: Final = 1 << 14
 
 
 class CallLister:
@@ -236,9 +244,22 @@ class CallLister:
         reply = stored_reply(self._state.view, step.run, step.answer)
         return request[1].removeprefix(REQUEST_PREFIX), "" if reply is None else reply[0]
 
+    def _payload(self, node: Node, step: Step) -> str:
+        """Return `CallRow.payload`."""
+        if not (step.answer and isinstance(node.action, WaitAction) and node.action.signal):
+            return ""
+        data = self._state.view.answer(step.run, step.answer)
+        if data is None:
+            return ""
+        if len(data) > MAX_DECODED_BYTES:
+            return f"{len(data):,} bytes"
+        value = displayed(msgspec.json.decode(data))
+        return "" if value is None else format_value(value, MAX_PAYLOAD_CHARACTERS)
+
     def _row(self, scope: Scope, journal: Journal, step: Step, failures: int, open_failures: set[int]) -> CallRow:
         call = journal.calls[step.ordinal].call
-        view = self._tree.step_view(scope, journal.template(step.ordinal).blocks[0].nodes[0], step)
+        node = journal.template(step.ordinal).blocks[0].nodes[0]
+        view = self._tree.step_view(scope, node, step)
         took_ms = None
         if view.started_at and view.ended_at:
             took_ms = work_ms(view.started_at, view.ended_at, view.status, self._state.run.pauses)
@@ -267,6 +288,7 @@ class CallLister:
             has_continued=failures > 0 and step.ordinal not in open_failures,
             request_id=request_id,
             request_status=request_status,
+            payload=self._payload(node, step),
         )
 
 

@@ -39,7 +39,7 @@ from graft.service.queries.inspection.calls import CallLister
 from graft.service.queries.inspection.events import find_events, last_seq, sample_events
 from graft.service.queries.inspection.exchanges import find_requests, find_started
 from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
-from graft.service.queries.inspection.retries import retry_effect
+from graft.service.queries.inspection.joint_retries import joint_retry_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
 from graft.service.queries.run_views import MAX_HOOKS, TreeBuilder, summary
 from graft.service.queries.waits import WaitInspector
@@ -73,7 +73,7 @@ class Inspector:
         if isinstance(query, SampleQuery):
             return await sample_events(state, query.limit, pacer)
         if isinstance(query, RetryQuery):
-            return retry_effect(state, query.path)
+            return await joint_retry_effect(state, query.path, self._checkpoint)
         if isinstance(query, RequestQuery):
             return await find_requests(state, query, pacer)
         if isinstance(query, StartedQuery):

@@ -28,6 +28,7 @@ from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import join_names
+from graft.plan.validators import is_validator
 from graft.service.queries.inspection.states import RunState
 from graft.statuses import BAD, FINAL, REOPENED
 
@@ -144,6 +145,8 @@ def _is_unmarked_success(s: State, step: Step) -> bool:
 
 def _has_started_work(s: State, step: Step) -> bool:
     """Return whether a step can have had an effect: it attempted a task, opened a scope or acted on a run."""
+    if is_validator(s.node_of(step).name):
+        return False
     was_attempted = step.attempt > 0 or step.status == "succeeded"
     return step.child != NONE or _has_acted_on_peer(step) or (was_attempted and s.node_of(step).action.is_task)
 

@@ -38,14 +38,22 @@ function Entry({ item }: { item: Item }) {
   const isParkedFunction = item.kind === "parked" && item.parks_run;
   const [label, tone, Icon] = KINDS[isParkedFunction ? "function" : item.kind] ?? [item.kind, "neutral", CircleHelp];
   const ask = isParkedFunction ? item.ask.replace(/^gave up: /, "") : item.ask;
+  // The reason for parking a run starts with its cause. Context and advice follow.
+  const [headline, ...details] = item.parks_run ? ask.split("; ") : [ask];
+  const title = headline || item.path;
   const subject = subjectOf(item);
   return (
     <li className="inbox-entry" data-row data-tone={tone}>
       <Icon />
       <div className={item.parks_run ? "inbox-unclamped" : undefined}>
         <strong className="inbox-ask">
-          {item.kind === "approval" ? <Linked text={ask || item.path} /> : <Message hasLinks text={ask || item.path} />}
+          {item.kind === "approval" ? <Linked text={title} /> : <Message hasLinks text={title} />}
         </strong>
+        {details.length > 0 && (
+          <p className="inbox-details muted small">
+            <Message hasLinks text={details.join(";\n")} />
+          </p>
+        )}
         <div className="inbox-meta row wrap muted small">
           <span className="toned">{label}</span>
           <span>{item.name}</span>

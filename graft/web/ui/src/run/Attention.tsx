@@ -4,6 +4,7 @@ import { api, unwrap } from "../api/client";
 import { Message, Notice } from "../components";
 import { InboxEntries } from "../inbox/InboxEntries";
 import { formatCount } from "../lib/format";
+import { BlockedChildren } from "./BlockedChildren";
 import { ErrorSummary } from "./Errors";
 import { liveKey, type Run } from "./resources";
 
@@ -62,6 +63,7 @@ export function Attention({ run }: { run: Run }) {
           <Message text={`${parkedNotice(run)} Cancelling it runs its undos, but not the flow's own cleanup.`} />
         </Notice>
       )}
+      {!run.ended_at && <BlockedChildren run={run} />}
       {items.length > 0 && (
         <section className="run-attention card" aria-label="Needs attention">
           <InboxEntries items={items.slice(0, MAX_ENTRIES)} />

@@ -1,6 +1,6 @@
 import { api, unwrap } from "../../api/client";
-import { ActionDialog, Field } from "../../components";
-import { type DialogProps, JsonField, readJson, readReason, ReasonField, useRunRequest } from "./forms";
+import { ActionDialog } from "../../components";
+import { type DialogProps, readReason, ReasonField, useRunRequest } from "./forms";
 
 export function CancelDialog({ runId, path, onClose }: DialogProps) {
   const request = useRunRequest(runId);
@@ -58,34 +58,6 @@ export function ResumeDialog({ runId, isInterrupted, onClose }: DialogProps & { 
     >
       <p className="muted">The run continues where it stopped. Finished steps do not run again.</p>
       {!isInterrupted && <ReasonField />}
-    </ActionDialog>
-  );
-}
-
-export function SignalDialog({ runId, signals, onClose }: DialogProps & { signals: readonly string[] }) {
-  const request = useRunRequest(runId);
-  async function send(form: FormData) {
-    const body = { name: String(form.get("name")), data: readJson(form, "Payload") };
-    await unwrap(api.POST("/api/v1/runs/{run_id}/signal", { ...request, body }));
-  }
-  return (
-    <ActionDialog
-      title={`Send a signal to ${runId}`}
-      confirm="Send signal"
-      success="Signal sent"
-      onClose={onClose}
-      action={send}
-    >
-      <Field label="Signal" hint="The step that has waited longest receives it. An early signal is buffered.">
-        <select name="name">
-          {signals.map((name) => (
-            <option key={name} value={name}>
-              {name}
-            </option>
-          ))}
-        </select>
-      </Field>
-      <JsonField label="Payload" hint="It becomes the result of the step." />
     </ActionDialog>
   );
 }

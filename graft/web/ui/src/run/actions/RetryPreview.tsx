@@ -41,6 +41,7 @@ export function RetryEffects({ preview }: { preview: Preview }) {
   return (
     <>
       <Paths title="Will run" tone="active" paths={preview.rerun} count={preview.rerun_count} />
+      <Paths title="Runs retried with it" tone="active" paths={preview.children} count={preview.children_count} />
       <Paths title="Results kept" tone="neutral" paths={preview.kept} count={preview.kept_count} />
       <Paths title="Removed" tone="danger" paths={preview.removed} count={preview.removed.length} />
       {preview.warnings.map((warning) => (

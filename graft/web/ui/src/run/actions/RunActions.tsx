@@ -6,8 +6,9 @@ import { StartDialog } from "../../flows/StartDialog";
 import { signalNames } from "../exchanges/names";
 import { SendRequest } from "../exchanges/SendRequest";
 import type { Run } from "../resources";
-import { CancelDialog, PauseDialog, ResumeDialog, SignalDialog } from "./ControlDialogs";
+import { CancelDialog, PauseDialog, ResumeDialog } from "./ControlDialogs";
 import { RetryDialog } from "./RetryDialog";
+import { SignalDialog } from "./SignalDialog";
 import { UpgradeDialog, useCanUpgrade } from "./UpgradeDialog";
 
 /** The dialogs outlive their buttons, so that a user sees the error if the run changed in the meantime. */

@@ -40,7 +40,8 @@ function CallItem({ run, selection, call, opens = false }: Context & { call: Cal
   const isOpen = call.is_async_flow && (choice ?? (opens || call.took_ms === null));
   const name = call.path.slice(call.path.lastIndexOf("/") + 1);
   const isFailed = toneOf(status) === "danger";
-  const detail = call.status === "succeeded" ? call.arguments : describeReason(call.reason) || call.arguments;
+  const data = call.payload || call.arguments;
+  const detail = call.status === "succeeded" ? data : describeReason(call.reason) || data;
   return (
     <li>
       <div className="call-row" data-row aria-current={call.path === step || undefined}>

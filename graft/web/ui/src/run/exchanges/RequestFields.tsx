@@ -1,7 +1,7 @@
-/** The controls for the data of a request. */
+/** The controls for the data of a request or a signal. */
 
 import type { Schemas } from "../../api/client";
-import { readValues, ValueFields, type ValueSpec } from "../../components";
+import { Button, readValues, ValueFields, type ValueSpec } from "../../components";
 import { JSON_NUMBER } from "../../components/ValueFields";
 import { JsonField, readJson } from "../actions/forms";
 
@@ -25,6 +25,26 @@ export function RequestFields({ form, asJson }: { form: RequestForm; asJson: boo
   // The type of a record says which fields may be omitted, but not what their defaults are.
   if (!asJson) return <ValueFields specs={specsOf(form)} emptyLabel={form.value ? undefined : "Use the default"} />;
   return <JsonField label={JSON_LABEL} hint={hasTypedForm(form) ? `Expected: ${form.type}` : "Empty means null."} />;
+}
+
+interface SwitchProps {
+  form: RequestForm;
+  asJson: boolean;
+  onChange: (asJson: boolean) => void;
+}
+
+/** The button that switches between a typed form and JSON. */
+export function FormatSwitch({ form, asJson, onChange }: SwitchProps) {
+  if (!hasTypedForm(form)) return null;
+  const hasDefaults = !asJson && form.fields.some(({ required }) => !required);
+  return (
+    <div className="row">
+      <p className="grow muted small">{hasDefaults && "Empty fields get their defaults. To send null, use JSON."}</p>
+      <Button small onClick={() => onChange(!asJson)}>
+        {asJson ? "Use the form" : "Enter as JSON"}
+      </Button>
+    </div>
+  );
 }
 
 /** Unlike a param, a request is not converted by the server, so a number is read as JSON instead of as text. */

@@ -15,7 +15,7 @@ import { asText } from "../../lib/json";
 import { forRun, type Run } from "../resources";
 import { takesRequests } from "./names";
 import { OutcomeBadge, useReply } from "./replies";
-import { hasTypedForm, readRequestData, RequestFields } from "./RequestFields";
+import { FormatSwitch, hasTypedForm, readRequestData, RequestFields } from "./RequestFields";
 
 /** How long to wait for the reply before showing the request as pending. */
 const WAIT_SECONDS = 5;
@@ -134,18 +134,7 @@ function RequestForm({ run, forms, onClose }: FormProps) {
         <FieldErrors value={fieldErrors}>
           <RequestFields key={form.name} form={form} asJson={asJson} />
         </FieldErrors>
-        {hasTypedForm(form) && !isSuccess && (
-          <div className="row">
-            <p className="grow muted small">
-              {!asJson &&
-                form.fields.some(({ required }) => !required) &&
-                "Empty fields get their defaults. To send null, use JSON."}
-            </p>
-            <Button small onClick={() => setPrefersJson(!prefersJson)}>
-              {prefersJson ? "Use the form" : "Enter as JSON"}
-            </Button>
-          </div>
-        )}
+        {!isSuccess && <FormatSwitch form={form} asJson={asJson} onChange={setPrefersJson} />}
       </fieldset>
       {error && !fieldErrors.size && (
         <Notice tone="danger">

@@ -1,0 +1,100 @@
+"""The descendants that are retried with a run, for both the retry and its preview.
+
+See `graft.engine.operations.joint_retries`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from attrs import evolve
+
+from graft.api.inspection import RetryEffect
+from graft.engine.driver.state.failed_children import failed_children
+from graft.engine.operations.joint_retries import JOINT_RETRY_RULES
+from graft.engine.records import Run
+from graft.errors import Denied, RunConflict
+from graft.namespaces import unqualified
+from graft.service.queries.inspection.retries import check_cleanup, retry_effect
+from graft.service.queries.inspection.states import Checkpoint, RunState
+
+MAX_LISTED: Final = 5
+CHILD_HINT: Final = (
+    "force the retry of all these runs (--force) if that is safe for each; "
+    "or first retry the awaited run by itself, or leave it out with `graft dismiss`"
+)
+
+
+class RetriedChild(NamedTuple):
+    """A descendant to retry, with the number and the generation of its parent. A `refusal` blocks the whole retry."""
+
+    run: Run
+    parent: tuple[int, int]
+    refusal: RunConflict | None
+
+
+async def retried_children(
+    state: RunState,
+    path: str,
+    checkpoint: Checkpoint,
+    authorize: Callable[[Run], None] = lambda run: None,
+    *,
+    force: bool = False,
+) -> list[RetriedChild]:
+    """Return the failed descendants that a retry from `path` extends to. `authorize` may raise Denied.
+
+    A child that has not been awaited may never be, so it is left out unless it passes the checks.
+    """
+    if state.values.rules < JOINT_RETRY_RULES:
+        return []
+    from_step = state.values.paths.find(state.run.no, path) if path else None
+    children: list[RetriedChild] = []
+    parents = [(state.run, True)]
+    while parents:
+        parent, is_parent_awaited = parents.pop()
+        for child, was_awaited in failed_children(state.view, state.values, parent, from_step):
+            is_awaited = is_parent_awaited and was_awaited
+            try:
+                authorize(child)
+            except Denied:
+                if is_awaited:
+                    raise
+                continue
+            refusal = None if force and is_awaited else find_refusal(RunState(state.view, state.values, child), "")
+            if refusal is None or is_awaited:
+                children.append(RetriedChild(child, (parent.no, parent.generation), refusal))
+                parents.append((child, is_awaited))
+            await checkpoint()
+    return children
+
+
+def find_refusal(state: RunState, path: str) -> RunConflict | None:
+    """Return the error for the retry of one run, if that must be forced."""
+    try:
+        check_cleanup(state, path)
+    except RunConflict as error:
+        return error
+    return None
+
+
+def combine_refusals(own_refusal: RunConflict | None, children: Sequence[RetriedChild]) -> RunConflict | None:
+    """Return one error for the refusals of a run and of its descendants, if there are any."""
+    refusals = [child.refusal for child in children if child.refusal is not None]
+    if not refusals:
+        return own_refusal
+    problems = [] if own_refusal is None else [own_refusal.message]
+    problems += [f"the awaited {refusal.message}" for refusal in refusals[:MAX_LISTED]]
+    if len(refusals) > MAX_LISTED:
+        problems.append(f"nor can {len(refusals) - MAX_LISTED} more")
+    return RunConflict("; ".join(problems), hint=CHILD_HINT)
+
+
+async def joint_retry_effect(state: RunState, path: str, checkpoint: Checkpoint) -> RetryEffect:
+    """Return the effect of a retry on a run and its descendants. Raises RunConflict or UnknownRun."""
+    effect = retry_effect(state, path)
+    children = await retried_children(state, path, checkpoint)
+    if refusal := combine_refusals(None, children):
+        problems = filter(None, (effect.refusal, refusal.message))
+        effect = evolve(effect, refusal="; ".join(problems), remedy=CHILD_HINT)
+    return evolve(effect, children=tuple(unqualified(child.run.id) for child in children))
