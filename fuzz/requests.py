@@ -160,7 +160,7 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "Get", pb.GetRequest(run_id="live", around="each[1]")
     for name in ("Summary", "Progress", "Events", "Watch", "Logs", "Artifacts", "Published", "ReadStream"):
         yield name, REQUEST_METHODS[name].request(run_id="failed")
-    for name in ("Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
+    for name in ("Queues", "Resources", "Inbox", "Cached", "Schedules", "Deployments", "Tokens"):
         yield name, REQUEST_METHODS[name].request()
 
 

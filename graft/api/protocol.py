@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from graft.api.interaction import PublishedView, ReplyView, StreamPage
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
-    from graft.api.resources import CachedView, QuotaView, ResourceView
+    from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
     from graft.api.run_query import RunPage, RunQuery
     from graft.api.runs import (
         ArtifactView,
@@ -108,6 +108,8 @@ class RunReader(Protocol):
 
     async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
         """Return what waits for a user, optionally in one run. An unknown id has no items."""
+
+    async def queues(self) -> Sequence[QueueView]: ...
 
     async def resources(self) -> Sequence[ResourceView]: ...
 

@@ -1,10 +1,50 @@
-"""Response records for pools, concurrency keys, machine resources, quotas and cached results."""
+"""Response records for queues, pools, concurrency keys, machine resources, quotas and cached results."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from attrs import field, frozen
+
+QUEUES_SINCE: Final = 14
+"""The cluster version whose members all report queues."""
+
+
+@frozen
+class QueueView:
+    """The unfinished runs of a flow, and those that started or finished recently.
+
+    Attributes:
+        app: The app whose workers run the flow, or "".
+        queued: The runs that have no running step, and lack a slot, a pool, a concurrency key or a worker.
+        running: The runs that have a running step, unless they are paused.
+        waiting: The other unfinished runs, such as those that sleep, are delayed or wait for a message.
+        oldest_queued_at: When the longest wait among the queued runs began, as Unix time in milliseconds.
+        period_ms: The period that the following counts cover, to the minute. It is 0 before cluster version 14.
+        started: The runs that were started, or retried after they had finished.
+        failed: The runs that failed or timed out.
+    """
+
+    flow: str
+    app: str
+    queued: int
+    running: int
+    waiting: int
+    oldest_queued_at: int | None
+    period_ms: int
+    started: int
+    succeeded: int
+    failed: int
+    cancelled: int
+
+    @property
+    def unfinished(self) -> int:
+        return self.queued + self.running + self.waiting
+
+    @property
+    def finished(self) -> int:
+        return self.succeeded + self.failed + self.cancelled
 
 
 @frozen

@@ -18,6 +18,7 @@ from typing import Any, Final
 import attrs
 from google.protobuf.message import Message
 
+from graft.api.resources import QUEUES_SINCE
 from graft.api.wire import RECORDS, pack, unpack
 from graft.engine import commands
 from graft.engine.commands import StartRun
@@ -55,6 +56,7 @@ RPCS: Final = {
     "log_slices": Rpc("Workflows", "SliceLogs"),
     "artifacts": Rpc("Workflows", "Artifacts"),
     "inbox": Rpc("Workflows", "Inbox"),
+    "queues": Rpc("Workflows", "Queues", since=QUEUES_SINCE),
     "resources": Rpc("Workflows", "Resources"),
     "remove": Rpc("Workflows", "Remove"),
     "cached": Rpc("Workflows", "Cached"),

@@ -213,6 +213,8 @@ class RunSummary:
             run. Members before cluster version 13 do not report this.
         dismissed: If its failure was dismissed, the user and their note, as `by NAME: NOTE`.
         has_notices: True if the inbox lists notices about it, which keep it from being pruned.
+        is_queued: True if it has no running step, and lacks a slot, a pool, a concurrency key or a worker. This needs
+            cluster version 14.
     """
 
     run_id: str
@@ -240,6 +242,7 @@ class RunSummary:
     is_parked: bool = False
     dismissed: str = ""
     has_notices: bool = field(default=False, kw_only=True)
+    is_queued: bool = field(default=False, kw_only=True)
 
     @property
     def condition(self) -> str:
@@ -248,9 +251,14 @@ class RunSummary:
         return condition(self.status, self.paused, self.waiting)
 
     @property
+    def filter_status(self) -> str:
+        """The status that filters compare: `queued` for a run that only waits for a slot, or else `condition`."""
+        return "queued" if self.is_queued and self.condition == "running" else self.condition
+
+    @property
     def label(self) -> str:
-        """The status to show to a user: `parked`, or else `condition`, which is the status in JSON."""
-        return PARKED if self.is_parked else self.condition
+        """The status to show to a user: `parked`, `queued`, or else `condition`, which is the status in JSON."""
+        return PARKED if self.is_parked else self.filter_status
 
     @property
     def is_interrupted(self) -> bool:

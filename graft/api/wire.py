@@ -35,7 +35,7 @@ from graft.api.membership import (
     RegionLoss,
     RegionReport,
 )
-from graft.api.resources import CachedView, QuotaView, ResourceView
+from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
 from graft.api.runs import (
     AddedNodes,
     ArtifactView,
@@ -71,6 +71,7 @@ RECORDS: Final[tuple[type, ...]] = (
     *(ClusterStatus, MemberView, ChangeResult, KeyStatus, FailoverProgress),
     *(RegionLoss, RegionReport),
     ResourceView,
+    QueueView,
     TokenView,
     Receipt,
     *inspection.RECORDS,

@@ -60,7 +60,7 @@ from graft.api.interaction import (
 from graft.api.logs import LogLine, ReplayFilter
 from graft.api.membership import ChangeResult, ClusterStatus, FailoverProgress, KeyStatus, MemberView, RegionReport
 from graft.api.protocol import OnMemberLost, ignore_lost, run_id_of, with_run_id
-from graft.api.resources import CachedView, QuotaView, ResourceView
+from graft.api.resources import CachedView, QueueView, QuotaView, ResourceView
 from graft.api.rpcs import RPCS, decode_reply, encode_field
 from graft.api.run_monitor import RunMonitor
 from graft.api.run_query import RunPage, RunQuery
@@ -465,6 +465,10 @@ class Client:
         return await find_page(
             partial(self._call, "Workflows", "List"), query, limit, below, self._call.consistency(False)
         )
+
+    @remote
+    async def queues(self, *, stale: bool = False) -> Sequence[QueueView]:
+        """List the flows that have unfinished or recent runs, with the length, age and throughput of their queues."""
 
     @remote
     async def resources(self, *, stale: bool = False) -> Sequence[ResourceView]:

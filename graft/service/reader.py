@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from graft.api.deployments import AppView, DeploymentSummary, DeploymentView, ScheduleView
     from graft.api.inspection import Inspection, ReplayOutline, TrialInput
     from graft.api.membership import MemberView
-    from graft.api.resources import CachedView, ResourceView
+    from graft.api.resources import CachedView, QueueView, ResourceView
     from graft.api.runs import (
         ArtifactView,
         EventView,
@@ -259,6 +259,9 @@ class StateReader(ABC):
 
     async def trial_input(self, run_id: str, scope: int, start: int) -> TrialInput:
         return self._history.replays.trial_input(self._stored_run(run_id), scope, start)
+
+    async def queues(self) -> Sequence[QueueView]:
+        return self._local(self._history.queues(self._now(), self.namespace))
 
     async def resources(self) -> Sequence[ResourceView]:
         return self._local(self._history.resources(self.namespace))

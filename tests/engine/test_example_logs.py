@@ -29,7 +29,7 @@ STATES = {
     "invoices": (11, "84016af15c735371"),
     "labels": (11, "e0e8c300ced567a7"),
     "nightly": (6, "a6892ec33467d6be"),
-    "orders": (29, "8ce10cd994d20161"),
+    "orders": (29, "64462a2319c5e288"),
     "refund": (12, "c943d76dd72db6a8"),
     "release": (16, "9cf8ba5a4f30fbdb"),
     "release_rolled_back": (16, "019b811f70782cbe"),

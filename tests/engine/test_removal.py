@@ -73,6 +73,8 @@ def test_removed_run_leaves_no_trace() -> None:
         candidate.engine.state.begin()
         candidate.engine.state.edit(meta)
         meta.next_run = meta.next_position = 99
+        (counts,) = candidate.engine.state.run_counts.values()
+        candidate.engine.state.delete(counts)
         candidate.engine.state.commit()
         candidate.drain()
     assert driven.engine.state_hash() == other.engine.state_hash()

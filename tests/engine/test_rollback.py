@@ -21,6 +21,7 @@ from graft.engine.commands import (
 )
 from graft.engine.engine import HASH_KEY
 from graft.engine.records import NONE, Run, decode_record
+from graft.engine.run_counts import queue_prefix
 from graft.plan import DeclaredPool, ErrorRecord
 from tests.engine.test_properties import Random
 from tests.support.engines import EngineHarness, check_stored, flow, load, load_and_apply, store, task
@@ -76,8 +77,15 @@ def check_failure(stored: Rows, index: int, command: Command) -> None:
 def comparable(stored: Rows, before: Rows) -> dict[tuple[str, bytes], Any]:
     """Return the rows without clock and quarantine changes."""
     rows: dict[tuple[str, bytes], Any] = {}
+    queues = tuple(queue_prefix(decode_record("runs", run).name) for key, run in stored.items() if key[0] == "runs")
     for (table, key), value in stored.items():
-        if table == "runs":
+        # A quarantined run leaves its flow's queue, and counts as waiting.
+        if table == "keys" and key.startswith(queues):
+            continue
+        if table == "meta" and key.startswith(b"counts:"):
+            counts = decode_record(table, value)
+            rows[table, key] = (counts.unfinished, counts.minutes)
+        elif table == "runs":
             rows[table, key] = str(without_pause(value, before[table, key]))
         elif (table, key) == ("meta", b"engine") and (table, key) in before:
             rows[table, key] = str(replace(cast(Any, decode_record(table, value)), now=0, wall=0))
@@ -95,6 +103,8 @@ def without_pause(value: bytes, before: bytes) -> Run:
     assert len(run.pauses) == len(was.pauses) + 1
     run = replace(run, paused=was.paused, paused_at=was.paused_at, events=was.events)
     run.pause_note, run.pauses = was.pause_note, was.pauses
+    run.activity = was.activity
+    run.queued_since = was.queued_since
     return run
 
 

@@ -13,6 +13,7 @@ from attrs import Factory, define, frozen
 
 from graft.api.deployments import MAX_BACKFILL_BATCH, DeploymentSummary, ScheduleView
 from graft.api.protocol import RunReader
+from graft.api.resources import QueueView
 from graft.api.run_query import FAILING, RunQuery
 from graft.api.runs import RunSummary
 from graft.engine.driver.state.reasons import plain_reason
@@ -163,7 +164,7 @@ def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int
     }
     for run in live:
         usual, took = usual_ms.get(run.name), run.took_ms(now)
-        if usual and run.condition == "running" and took > max(SLOW_FACTOR * usual, usual + GRACE_MS):
+        if usual and run.label == "running" and took > max(SLOW_FACTOR * usual, usual + GRACE_MS):
             detail = f"has run {took / usual:.1f} times as long as usual"
             yield LateItem("slow", run.name, now - took + usual, detail, run_id=run.run_id)
 
@@ -230,6 +231,16 @@ async def _deployments(reader: RunReader) -> Sequence[DeploymentSummary]:
         if error.reason != TOO_OLD:
             raise
         return ()
+
+
+async def flow_queues(reader: RunReader) -> Sequence[QueueView] | None:
+    """List the queues of the flows, or return None if the member is too old to count runs."""
+    try:
+        return await reader.queues()
+    except Rejected as error:
+        if error.reason != TOO_OLD:
+            raise
+        return None
 
 
 async def latest_runs(reader: RunReader, name: str, limit: int) -> list[RunSummary]:

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL, NOTE_ARGUMENT
 from graft.api.deployments import ScheduleView
-from graft.api.resources import CachedView, ResourceView
+from graft.api.resources import CachedView, QueueView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
 from graft.api.runs import (
     BLOCKING_KINDS,
@@ -60,6 +60,7 @@ from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.failures import FailureFinder
 from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, run_notices, waiting_steps
 from graft.service.queries.inputs import evaluate_inputs
+from graft.service.queries.queues import queue_views
 from graft.service.queries.run_index import CandidatePage
 from graft.service.queries.run_views import (
     MAX_HOOKS,
@@ -284,6 +285,10 @@ class RunReader:
         from graft.service.queries.replays import ReplayReader  # lazy: most commands do not need it
 
         return ReplayReader(self._view, self._values, self._run)
+
+    def queues(self, now: int, namespace: str | None = None) -> list[QueueView]:
+        """List the queues of the flows that have unfinished or recent runs at `now` (wall ms)."""
+        return [] if self._waits is None else queue_views(self._waits.engine.state, self._view, now, namespace)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""

@@ -38,6 +38,7 @@ from graft.engine.operations.answers import addressee
 from graft.engine.operations.releases import awaits_code
 from graft.engine.operations.rewind import ending_position, is_cleanup
 from graft.engine.records import MILLIONTHS, NONE, UNDO, Choice, Notice, Run, Scope, Step
+from graft.engine.run_counts import QUEUED
 from graft.engine.state import State
 from graft.errors import StoreCorrupt
 from graft.ids import StepKey
@@ -188,6 +189,7 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         has_notices=bool(run.notices),
         awaited_run=awaited_run,
         is_parked=is_parked,
+        is_queued=run.activity == QUEUED,
     )
 
 

@@ -24,6 +24,7 @@ from graft.transport.proto.records_pb2 import FailoverProgress as FailoverProgre
 from graft.transport.proto.records_pb2 import RegionLoss as RegionLoss
 from graft.transport.proto.records_pb2 import RegionReport as RegionReport
 from graft.transport.proto.records_pb2 import ResourceView as ResourceView
+from graft.transport.proto.records_pb2 import QueueView as QueueView
 from graft.transport.proto.records_pb2 import TokenView as TokenView
 from graft.transport.proto.records_pb2 import Receipt as Receipt
 from graft.transport.proto.records_pb2 import OutlineQuery as OutlineQuery
@@ -453,6 +454,18 @@ class ResourcesReply(_message.Message):
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     resources: _containers.RepeatedCompositeFieldContainer[_records_pb2.ResourceView]
     def __init__(self, resources: _Optional[_Iterable[_Union[_records_pb2.ResourceView, _Mapping]]] = ...) -> None: ...
+
+class QueuesRequest(_message.Message):
+    __slots__ = ("read",)
+    READ_FIELD_NUMBER: _ClassVar[int]
+    read: Read
+    def __init__(self, read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class QueuesReply(_message.Message):
+    __slots__ = ("queues",)
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    queues: _containers.RepeatedCompositeFieldContainer[_records_pb2.QueueView]
+    def __init__(self, queues: _Optional[_Iterable[_Union[_records_pb2.QueueView, _Mapping]]] = ...) -> None: ...
 
 class InboxRequest(_message.Message):
     __slots__ = ("read", "run_id")

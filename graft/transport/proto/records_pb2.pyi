@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RunSummary(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class RunSummary(_message.Message):
     IS_PARKED_FIELD_NUMBER: _ClassVar[int]
     DISMISSED_FIELD_NUMBER: _ClassVar[int]
     HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
+    IS_QUEUED_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     name: str
     status: str
@@ -56,10 +57,11 @@ class RunSummary(_message.Message):
     is_parked: bool
     dismissed: str
     has_notices: bool
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ...) -> None: ...
+    is_queued: bool
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ...) -> None: ...
 
 class RunView(_message.Message):
-    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal", "notices")
+    __slots__ = ("run_id", "name", "status", "generation", "started_at", "ended_at", "paused", "reason", "idle", "waiting", "schedule", "scheduled_for", "started_by", "cost", "tolerated", "error_line", "app", "release", "alias", "starter", "awaited_run", "is_parked", "dismissed", "has_notices", "is_queued", "params", "outputs", "error", "plan", "plan_hash", "flow_base", "steps", "counts", "hooks", "state", "added", "upgrades", "hinted_outputs", "unread_signals", "is_log_empty", "templates", "left_out", "exception", "contested_signal", "notices")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -91,6 +93,7 @@ class RunView(_message.Message):
     IS_PARKED_FIELD_NUMBER: _ClassVar[int]
     DISMISSED_FIELD_NUMBER: _ClassVar[int]
     HAS_NOTICES_FIELD_NUMBER: _ClassVar[int]
+    IS_QUEUED_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +138,7 @@ class RunView(_message.Message):
     is_parked: bool
     dismissed: str
     has_notices: bool
+    is_queued: bool
     params: bytes
     outputs: bytes
     error: bytes
@@ -155,7 +159,7 @@ class RunView(_message.Message):
     exception: bytes
     contested_signal: str
     notices: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ..., notices: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., status: _Optional[str] = ..., generation: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., paused: _Optional[str] = ..., reason: _Optional[str] = ..., idle: _Optional[_Iterable[int]] = ..., waiting: _Optional[str] = ..., schedule: _Optional[str] = ..., scheduled_for: _Optional[int] = ..., started_by: _Optional[str] = ..., cost: _Optional[float] = ..., tolerated: _Optional[int] = ..., error_line: _Optional[str] = ..., app: _Optional[str] = ..., release: _Optional[str] = ..., alias: _Optional[str] = ..., starter: _Optional[str] = ..., awaited_run: _Optional[str] = ..., is_parked: bool = ..., dismissed: _Optional[str] = ..., has_notices: bool = ..., is_queued: bool = ..., params: _Optional[bytes] = ..., outputs: _Optional[bytes] = ..., error: _Optional[bytes] = ..., plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., flow_base: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., counts: _Optional[_Mapping[str, int]] = ..., hooks: _Optional[_Iterable[_Union[RunSummary, _Mapping]]] = ..., state: _Optional[bytes] = ..., added: _Optional[_Iterable[_Union[AddedNodes, _Mapping]]] = ..., upgrades: _Optional[int] = ..., hinted_outputs: _Optional[bytes] = ..., unread_signals: _Optional[_Iterable[str]] = ..., is_log_empty: bool = ..., templates: _Optional[bytes] = ..., left_out: _Optional[int] = ..., exception: _Optional[bytes] = ..., contested_signal: _Optional[str] = ..., notices: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AddedNodes(_message.Message):
     __slots__ = ("path", "plan")
@@ -518,6 +522,32 @@ class ResourceView(_message.Message):
     rate: str
     holders: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ..., used: _Optional[int] = ..., waiting: _Optional[int] = ..., rate: _Optional[str] = ..., holders: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class QueueView(_message.Message):
+    __slots__ = ("flow", "app", "queued", "running", "waiting", "oldest_queued_at", "period_ms", "started", "succeeded", "failed", "cancelled")
+    FLOW_FIELD_NUMBER: _ClassVar[int]
+    APP_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_QUEUED_AT_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    flow: str
+    app: str
+    queued: int
+    running: int
+    waiting: int
+    oldest_queued_at: int
+    period_ms: int
+    started: int
+    succeeded: int
+    failed: int
+    cancelled: int
+    def __init__(self, flow: _Optional[str] = ..., app: _Optional[str] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., period_ms: _Optional[int] = ..., started: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ...) -> None: ...
 
 class TokenView(_message.Message):
     __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session")

@@ -107,7 +107,7 @@ class Inspector:
         selection = _Selection(state, tree, query, self.indexes, pacer)
         step = await selection.select(query.path)
         if isinstance(state, PastState):
-            view = evolve(tree.run_view(summary(run)), state={})
+            view = evolve(tree.run_view(summary(run)), state={}, is_queued=False)
         else:
             hooks = tuple(map(self._summarize, self._view.hooks_of(run, MAX_HOOKS)))
             view = evolve(tree.run_view(self._summarize(run)), hooks=hooks)
