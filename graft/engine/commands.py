@@ -387,9 +387,14 @@ class AppendChunks(Command):
 
 
 class TimersDue(Command):
-    """Fire every timer that is due at `now` or `wall`."""
+    """Fire the timers that are due at `now` or `wall`, and continue the work that earlier entries have left.
+
+    `last_timer` and `last_wake` end the batch on engine time and on wall time. Each is a `(time, run)` pair.
+    """
 
     tag = 6
+    last_timer: Annotated[tuple[int, int] | None, Since(14)] = None
+    last_wake: Annotated[tuple[int, int] | None, Since(14)] = None
 
 
 class JobReport(NamedTuple):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from contextlib import closing
+from itertools import islice
 
-from graft.engine import errors, steps
-from graft.engine.graph import QueueLine
+from graft.engine import batches, errors, steps
+from graft.engine.graph import QueueLine, Requirements
 from graft.engine.operations import releases
 from graft.engine.records import NONE, Run, Step
 from graft.engine.registries import apps
@@ -98,7 +99,11 @@ def _open_lines(s: State) -> tuple[set[int], set[int]]:
     blocked, stranded, lacking_resources = list[set[int]](), set[int](), set[int]()
     for (kind, choice, needs), lines in queue.classes.items():
         if not choice.is_placeable:
-            stranded |= lines
+            if s.strandings_left > 0 or batches.limit(s) is None:
+                stranded |= lines
+            else:
+                blocked.append(lines)
+                batches.defer(s)
             continue
         if kind not in free:
             free[kind] = s.ledger.free_members(kind)
@@ -115,10 +120,12 @@ def _open_lines(s: State) -> tuple[set[int], set[int]]:
 
 
 def _place(s: State, line: QueueLine, key: StepKey) -> None:
-    """Start a step, or strand its whole line if no member can run it. The runs of an app may move instead."""
+    """Start a step, or strand a batch of its line if no member can run it. The runs of an app may move instead."""
     choice = s.placement.choice(line.requirements, s.members, s.meta.config)
     if not choice.is_placeable:
-        for queued in s.queue.steps_in(line):
+        batch = s.queue.steps_in(line, s.strandings_left if batches.limit(s) else None)
+        s.strandings_left -= len(batch)
+        for queued in batch:
             step = s.steps[queued]
             if s.line_of(step) != line:
                 continue  # its run has just moved
@@ -131,7 +138,7 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
                 _give_up(s, step, obstacle)
             else:
                 s.move(step, "strand", choice.reason)
-                s.placement.strand(line.requirements, queued)
+                s.placement.strand(line.requirements, step)
                 queue_timeout.follow_host_failure(s, step)
         return
     has_priorities, run = s.queue.has_priorities, s.runs[key[0]]
@@ -164,25 +171,48 @@ def members_changed(s: State) -> None:
     s.zones = {member.id: member.zone for member in s.members.values()}
     if s.apps and apps.update_workers(s):
         releases.retry_parked(s)
-    for requirements, keys in sorted(s.placement.stranded.items()):
-        choice = s.placement.choice(requirements, s.members, s.meta.config)
-        for key in sorted(keys):
-            step = s.steps[key]
-            if choice.is_placeable:
-                s.move(step, "queue", PLACEABLE)
-                s.enter_queue(step)
-            elif _fatal_obstacle(s, step) or releases.may_follow(s, s.run_of(step)):
-                # It gives up or moves when it is dispatched, so not while its run is paused.
-                s.placement.discard(requirements, key)
-                s.move(step, "queue")
-                s.enter_queue(step)
-            elif step.reason != choice.reason:
-                s.edit(step)
-                step.reason = choice.reason
-            queue_timeout.follow_host_failure(s, step)
-        if choice.is_placeable:
-            del s.placement.stranded[requirements]
+    review_stranded(s)
     machines.revalidate(s)
+
+
+def review_stranded(s: State) -> None:
+    """Bring a batch of stranded steps up to date with the members. The groups that need it get equal shares."""
+    size = batches.limit(s)
+    groups = sorted(group for group in s.placement.by_reason if size is None or _is_outdated(s, *group))
+    batch: list[tuple[Requirements, StepKey]] = []
+    for requirements, reason in groups[:size]:
+        share = None if size is None else max(1, size // len(groups))
+        entries = s.placement.by_reason[requirements, reason].entries()
+        batch += ((requirements, key) for _, key in islice(entries, share))
+    if len(batch) < sum(len(s.placement.by_reason[group]) for group in groups):
+        batches.defer(s)
+    for requirements, key in sorted(batch):
+        _review(s, requirements, s.steps[key])
+
+
+def _is_outdated(s: State, requirements: Requirements, reason: str) -> bool:
+    """Return whether the steps that are stranded for a reason need a review. A new obstacle changes the reason."""
+    choice = s.placement.choice(requirements, s.members, s.meta.config)
+    # The requirements name the release, so one run stands for all.
+    _, (run, _, _) = s.placement.by_reason[requirements, reason].first()
+    return choice.is_placeable or choice.reason != reason or releases.may_follow(s, s.runs[run])
+
+
+def _review(s: State, requirements: Requirements, step: Step) -> None:
+    choice = s.placement.choice(requirements, s.members, s.meta.config)
+    s.placement.discard(requirements, steps.key_of(step))
+    if choice.is_placeable:
+        s.move(step, "queue", PLACEABLE)
+        s.enter_queue(step)
+    elif _fatal_obstacle(s, step) or releases.may_follow(s, s.run_of(step)):
+        # It gives up or moves when it is dispatched, so not while its run is paused.
+        s.move(step, "queue")
+        s.enter_queue(step)
+    else:
+        s.edit(step)
+        step.reason = choice.reason
+        s.placement.strand(requirements, step)
+    queue_timeout.follow_host_failure(s, step)
 
 
 def release_offered(s: State) -> None:

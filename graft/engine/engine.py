@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Final
 
 from graft.engine import (
+    batches,
     dispatch,
     expansion,
     failover,
@@ -29,6 +30,7 @@ from graft.engine import (
     write_back,
 )
 from graft.engine.commands import (
+    FAIR_RULES,
     ActivateVersion,
     AddLogChunks,
     AddToken,
@@ -112,6 +114,7 @@ from graft.engine.operations import (
     parking,
     pause,
     pause_start,
+    peer_waits,
     peers,
     predictions,
     releases,
@@ -140,6 +143,7 @@ from graft.engine.registries.cache import Row
 from graft.engine.registries.deployments import NO_PLAN
 from graft.engine.scheduler import admission, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import explain_queued
+from graft.engine.scheduler.wait_index import PARKED, QUESTIONS, SLEEPS
 from graft.engine.state import HASH_KEY, REFILL_TIMER, Section, State
 from graft.errors import PlanError
 from graft.ids import StepKey
@@ -175,6 +179,8 @@ class Engine:
         s.open(index)
         s.meta.now = max(s.meta.now, command.now)
         s.meta.wall = max(s.meta.wall, command.wall)
+        # Only `TimersDue` works off arrears, or a burst of other entries would each add a batch.
+        s.strandings_left = 0 if s.meta.is_behind else batches.BATCH_SIZE
         self._result, rejection = None, None
         effects: list[Effect] = []
         for run_no, section in chain(_SECTIONS[type(command)](self, command), _consequences(s), hooks.sections(s)):
@@ -339,6 +345,8 @@ class Engine:
     def _fire_step(self, step: Step, when: int, wall: bool) -> None:
         s = self.state
         if wall:
+            if step.wake == when:
+                steps.follow_clock(s, step)
             if step.wake == when and step.awaits_answer:
                 answers.time_out(s, step)
             elif step.wake == when and step.status == "waiting":
@@ -516,10 +524,11 @@ class Engine:
 
     def _is_full(self) -> bool:
         """Return whether the limit on live runs is reached."""
-        config, runs = self.state.meta.config, self.state.runs
-        if config is None or not 0 < config.max_runs <= len(runs):
-            return False  # fast path: avoid counting on every start
-        return config.max_runs <= sum(not run.caller and run.status not in FINAL for run in runs.values())  # no hooks
+        s = self.state
+        if s.meta.config is None or s.meta.config.max_runs <= 0:
+            return False
+        live = len(s.live_runs()) if s.meta.rules < FAIR_RULES else sum(flow.runs for flow in s.flows.values())
+        return s.meta.config.max_runs <= live - len(s.live_hooks)
 
     # Loading
 
@@ -586,12 +595,20 @@ class Engine:
 
     def undecided(self) -> Iterator[Decide]:
         """Yield the outstanding decisions in any order. The state may change during iteration."""
+        return filter(None, self.search_undecided())
+
+    def search_undecided(self) -> Iterator[Decide | None]:
+        """Like `undecided`, but also yield None after each batch of records, where the caller can pause."""
         s = self.state
-        for key in list(s.steps):
+        for count, key in enumerate(list(s.steps), 1):
+            if count % batches.BATCH_SIZE == 0:
+                yield None
             step = s.steps.get(key)
             if step is not None and step.status == "ready":
                 yield steps.decide(s, step)
-        for scope_key in list(s.scopes):
+        for count, scope_key in enumerate(list(s.scopes), 1):
+            if count % batches.BATCH_SIZE == 0:
+                yield None
             scope = s.scopes.get(scope_key)
             if scope is not None and scope.status == "concluding":
                 yield scopes.decide_outputs(s, scope)
@@ -629,6 +646,13 @@ class Engine:
     def state_hash(self) -> int:
         """Return a 64-bit hash of all records, which is equal on members that applied the same log."""
         return write_back.state_hash(self.state)
+
+    def timers_due(self, now: int, wall: int) -> TimersDue:
+        """Return the command that fires the next batch of timers."""
+        s = self.state
+        last_timer = batches.timer_cutoff(s, s.timers, max(now, s.meta.now))
+        last_wake = batches.timer_cutoff(s, s.wakes, max(wall, s.meta.wall))
+        return TimersDue(last_timer, last_wake, now=now, wall=wall)
 
     def next_timer(self) -> tuple[int | None, int | None]:
         """Return the engine time and wall time (ms) at which to send `TimersDue`, or None if there is no timer.
@@ -670,9 +694,11 @@ def _due(engine: Engine, command: TimersDue) -> list[Section]:
     """
     s = engine.state
     sections: list[Section] = [] if s.queue.is_empty() else [(0, lambda: None)]
+    if s.meta.is_behind:
+        sections = [(0, partial(_catch_up, s))]
     for heap, now, wall in ((s.timers, s.meta.now, False), (s.wakes, s.meta.wall, True)):
         by_run: dict[int, list[tuple[int, int, int, int]]] = {}
-        for timer in s.pop_due(heap, now):
+        for timer in s.pop_due(heap, now, command.last_wake if wall else command.last_timer):
             if timer == (s.refill_at, *REFILL_TIMER):
                 s.refill_at = 0
                 continue
@@ -683,6 +709,27 @@ def _due(engine: Engine, command: TimersDue) -> list[Section]:
             sections.append((run_no, partial(engine._fire, due, wall)))
     promotions: list[Section] = [(0, partial(engine._promote, release)) for release in apps.due_successors(s)]
     return promotions + sections
+
+
+def _catch_up(s: State) -> None:
+    """Do the next batch of each kind of deferred work. The dispatch and the admissions that follow do theirs."""
+    s.meta.is_behind = False
+    s.strandings_left = batches.BATCH_SIZE
+    dispatch.review_stranded(s)
+    if not s.meta.scans:
+        return
+    group, batch = batches.continue_scan(s)
+    if group == QUESTIONS:
+        _restart_timeouts(s, batch)
+        return
+    visit = {PARKED: releases.try_other_release, SLEEPS: steps.follow_clock}.get(group, peer_waits.wake_step)
+    for step in batch:
+        visit(s, step)
+
+
+def _restart_timeouts(s: State, waits: list[Step]) -> None:
+    for run_no in sorted({step.run for step in waits}):
+        answers.restart_timeouts(s, run_no)
 
 
 def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
@@ -696,10 +743,10 @@ def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
 def _register(engine: Engine, command: RegisterMember) -> list[Section]:
     """Register the member first, so that its lost attempts can restart on it immediately."""
     s = engine.state
-    may_restart = s.meta.failovers and max(s.meta.rules, command.rules) >= 9
-    waiting = sorted({key[0] for key in s.blocked}) if may_restart else []
-    restarts = [(run_no, partial(answers.restart_timeouts, s, run_no)) for run_no in waiting]
-    return [(0, lambda: members.register(s, command)), *restarts, *_losses(engine, command.member)]
+    sections: list[Section] = [(0, lambda: members.register(s, command))]
+    if s.meta.failovers:
+        sections.append((0, lambda: _restart_timeouts(s, batches.start_scan(s, QUESTIONS))))
+    return sections + _losses(engine, command.member)
 
 
 def _down(engine: Engine, command: MemberDown) -> list[Section]:

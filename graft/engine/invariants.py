@@ -22,6 +22,7 @@ from graft.engine.scheduler.pool_ledger import DeclarationIndex, wait_ms
 from graft.engine.scheduler.pools import has_capacity, is_as_declared
 from graft.engine.scheduler.shared_pools import strictest
 from graft.engine.scheduler.slot_ledger import TOTAL
+from graft.engine.scheduler.wait_index import group_of
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
 from graft.engine.suspects import MAY_BE_UNDONE
 from graft.ids import StepKey
@@ -86,6 +87,17 @@ def attempt_index_matches_records(s: State) -> None:
 
 def blocked_index_matches_records(s: State) -> None:
     assert s.blocked == {key for key, step in s.steps.items() if step.status in BLOCKED}, "index of blocked steps"
+
+
+def deferred_work_continues(s: State) -> None:
+    """Check the indexes that batches are taken from, and that a timer will continue the work that is left."""
+    groups = {key: group for key, step in s.steps.items() if (group := group_of(step)) is not None}
+    assert groups == s.waits.groups, "index of waiting steps"
+    for (_, reason), stranded in s.placement.by_reason.items():
+        for number, key in stranded.entries():
+            assert (s.steps[key].reason, s.steps[key].priority) == (reason, -number), "order of stranded steps"
+    assert s.meta.is_behind or not s.meta.scans, f"{s.meta.scans} will not continue"
+    assert not s.meta.is_behind or (s.refill_at, *REFILL_TIMER) in s.timers, "the deferred work has no timer"
 
 
 def jobs_belong_to_attempts(s: State) -> None:
@@ -153,6 +165,8 @@ def no_slot_idles(s: State) -> None:
     min_version = 0 if s.meta.config is None else s.meta.config.min_version
     for line in s.queue.lines():
         choice = choose(line.requirements, s.members.values(), min_version)
+        if s.meta.is_behind and not choice.is_placeable:
+            continue
         assert choice.is_placeable, f"{line} waits for a slot that no member has"
         if line.requirements.spreads:
             choice = s.placement.peek(line.requirements, s.members, s.meta.config)
@@ -215,7 +229,9 @@ def concurrency_keys_match_records(s: State) -> None:
         assert len(bound) <= max(limit_of(s, name, owner) for owner in owners), f"too many hold {name}"
     for name in waiting:
         _, first = s.keys.queue.head(name)
-        assert s.keys.held(name) >= limit_of(s, name, first), f"{first} waits for {name}, which is free"
+        assert s.meta.is_behind or s.keys.held(name) >= limit_of(s, name, first), (
+            f"{first} waits for {name}, which is free"
+        )
 
 
 def flows_count_their_runs(s: State) -> None:
@@ -229,6 +245,7 @@ def hook_index_matches_records(s: State) -> None:
         if run.caller:
             expected.setdefault(run.caller, set()).add(run.no)
     assert expected == s.hooks, "index of live hooks"
+    assert s.live_hooks == {no for hooks in expected.values() for no in hooks}, "set of live hooks"
 
 
 def maps_respect_parallelism(s: State) -> None:
@@ -270,6 +287,8 @@ def stranded_steps_are_unplaceable(s: State) -> None:
     assert expected == {requirements: set(keys) for requirements, keys in s.placement.stranded.items()}, (
         "index of stranded steps"
     )
+    if s.meta.is_behind:
+        return
     min_version = 0 if s.meta.config is None else s.meta.config.min_version
     for requirements, keys in expected.items():
         choice = choose(requirements, s.members.values(), min_version)
@@ -349,7 +368,10 @@ def peers_are_indexed(s: State) -> None:
             assert (step.peer.no, step.peer.topic, key) in calls, f"{step} is not indexed by its peer"
             calls.remove((step.peer.no, step.peer.topic, key))
             peer = s.runs.get(step.peer.no)
-            assert not step.awaits_peer or (peer is not None and peer.status not in FINAL), f"{step} missed an end"
+            is_scanned = any(scan.group == group_of(step) for scan in s.meta.scans)
+            assert not step.awaits_peer or is_scanned or (peer is not None and peer.status not in FINAL), (
+                f"{step} missed an end"
+            )
     assert not calls, "index of calls to other runs"
 
 
@@ -465,6 +487,8 @@ def app_runs_follow_their_releases(s: State) -> None:
         if step.member and step.release and s.node_of(step).effect == "once":
             markers = (attempt_marker(step.run, step.scope, step.ordinal, step.token), uncertainty.ENDED_ON_WORKER)
             assert step.orphan in markers, f"{step} could be repeated while it is still running"
+        if s.meta.is_behind:
+            continue
         if s.is_stranded(step):
             assert not releases.may_follow(s, run), f"{step} is stranded, and the current release could run it"
         if releases.awaits_release(s, step) and (own := release_of(run.name, run.base)) is not None:
@@ -481,6 +505,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     nothing_outlives_its_scope,
     attempt_index_matches_records,
     blocked_index_matches_records,
+    deferred_work_continues,
     jobs_belong_to_attempts,
     slot_usage_matches_attempts,
     machine_usage_matches_attempts,

@@ -142,6 +142,7 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
             if is_once_here and uncertainty.unconfirmed_member(s, step.incarnation):
                 s.edit(step)
                 step.orphan, error = step.incarnation, ErrorRecord(LOST_MEMBER, f"{MAY_STILL_RUN}{member}")
+                s.index_orphan(step)
             elif step.awaits_claim:
                 error = ErrorRecord(NO_WORKER, f"{member} was lost before a worker had started the step")
             rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))

@@ -642,6 +642,7 @@ class Step(Record):
     is_in_doubt: bool = False  # an attempt has raised an exception that shows a lost response
     is_confirmed: bool = False  # it has not succeeded, but is known to have had its effect, with the result `out`
     check_after: int = 0  # wall time: a check that starts earlier may overtake the request of its last attempt
+    clock_jumps: int = 0  # of an `until`: the `Meta.clock_jumps` that its `wake` accounts for
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -781,6 +782,14 @@ class ClusterConfig:
     min_version: int = 0  # older members get no new steps
 
 
+class Scan(NamedTuple):
+    """An unfinished visit of a group of waiting steps (`graft.engine.batches`)."""
+
+    group: str
+    cursor: tuple[int, int, int]  # the key of the next step
+    repeats: bool  # it starts over at the end
+
+
 class Meta(Record):
     """The engine's own counters and clocks."""
 
@@ -801,6 +810,9 @@ class Meta(Record):
     failover_at: int = 0  # Unix ms
     leader: str = ""  # see `AnnounceLeader`
     paused_flows: tuple[str, ...] = ()  # see `graft.engine.suspects.retain_pause`
+    is_behind: bool = False  # an entry has left work to the next `TimersDue` (`graft.engine.batches`)
+    scans: tuple[Scan, ...] = ()
+    clock_jumps: int = 0  # the sum of the changes to `clock_offset` since `BATCH_RULES`
 
     def key(self) -> bytes:
         return b"engine"

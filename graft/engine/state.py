@@ -64,6 +64,7 @@ from graft.engine.scheduler.placement import Placement
 from graft.engine.scheduler.pool_ledger import DeclarationIndex, PoolLedger, wait_ms
 from graft.engine.scheduler.slot_ledger import SlotLedger
 from graft.engine.scheduler.type_limits import has_type_pools, with_type_claims
+from graft.engine.scheduler.wait_index import WaitIndex
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
 from graft.plan import Node, Retry
@@ -96,6 +97,7 @@ Section = tuple[int, Callable[[], str | None]]
 """An atomic part of a command: the run to quarantine if it raises, or 0, and a function that returns any rejection."""
 
 _Named = TypeVar("_Named", bound=NamedRecord)
+_Key = TypeVar("_Key")
 _Item = TypeVar("_Item")
 
 
@@ -103,7 +105,7 @@ class IllegalTransition(AssertionError):
     """A transition missing from `graft.engine.lifecycle`, which indicates an engine bug."""
 
 
-def _set_membership(index: dict[int, set[_Item]], key: int, item: _Item, *, is_member: bool) -> None:
+def _set_membership(index: dict[_Key, set[_Item]], key: _Key, item: _Item, *, is_member: bool) -> None:
     """Add an item to one of the sets of an index, or remove it. The index has no empty sets."""
     items = index.setdefault(key, set())
     if is_member:
@@ -156,6 +158,8 @@ class State:
 
     # The time of this section's next `finish` event, if a member has predicted it.
     event_time: int | None = None
+    # How many more steps this entry may take out of lines that no member can run (`graft.engine.batches`).
+    strandings_left = 0
 
     def __init__(self, *, keep: bool = False) -> None:
         self.keep = keep
@@ -191,6 +195,8 @@ class State:
 
         # Indexes
         self.keys_of_run: dict[int, set[tuple[int, ...]]] = {}  # keys of its scopes and steps
+        self.plan_users: dict[str, set[int]] = {}  # the runs in memory, by the hash of each of their plans
+        self.orphaned: dict[int, set[int]] = {}  # by incarnation: at least the runs in which it has left orphans
         self.queue = FairQueue()
         self.placement = Placement(self.scopes)
         self.zones: dict[str, str] = {}  # by member
@@ -233,6 +239,8 @@ class State:
     def _clear_timers_and_links(self) -> None:
         """Empty the timers, and the indexes that relate runs to each other."""
         self.hooks: dict[int, set[int]] = {}  # run -> its live hooks
+        self.live_hooks: set[int] = set()  # those of all runs
+        self.waits = WaitIndex()
         self.aliases: dict[str, int] = {}  # those of live runs
         self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
         self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `Peer.no` and `Peer.topic`
@@ -292,11 +300,26 @@ class State:
             self.keys_of_run.setdefault(record.run, set()).add(key)
             if record.status in BLOCKED:
                 self.blocked.add(key)
+        if isinstance(record, Run):
+            self.index_plans(record, is_used=True)
+        elif isinstance(record, Step) and record.orphan > 0:
+            self.index_orphan(record)
+
+    def index_plans(self, run: Run, *, is_used: bool) -> None:
+        """Record whether a run keeps its plans in memory."""
+        for hash in (run.plan, *run.previous_plans):
+            _set_membership(self.plan_users, hash, run.no, is_member=is_used)
+
+    def index_orphan(self, step: Step) -> None:
+        self.orphaned.setdefault(step.orphan, set()).add(step.run)
 
     def unindex(self, record: Record) -> None:
         """Remove a record from memory."""
         table, key = self._table(record)
         table.pop(key, None)
+        self.waits.discard(key)
+        if isinstance(record, Run):
+            self.index_plans(record, is_used=False)
         self.blocked.discard(key)
         if isinstance(record, (Step, Scope)) and record.run in self.keys_of_run:
             self.keys_of_run[record.run].discard(key)
@@ -452,8 +475,12 @@ class State:
             self.blocked.add((step.run, step.scope, step.ordinal))
         elif step.status in BLOCKED:
             self.blocked.discard((step.run, step.scope, step.ordinal))
+        if step.status == "waiting":
+            self.waits.discard((step.run, step.scope, step.ordinal))
         step.status = target
         step.reason = reason
+        if target == "waiting":
+            self.waits.add(step)
         if not (step.is_resumed and move in ROUTINE):
             self.record_event(step.run, step.scope, step.ordinal, target, reason, step.attempt)
 
@@ -490,6 +517,10 @@ class State:
         is_live = run.status not in FINAL
         if run.caller:
             _set_membership(self.hooks, run.caller, run.no, is_member=is_live)
+            if is_live:
+                self.live_hooks.add(run.no)
+            else:
+                self.live_hooks.discard(run.no)
         if run.origin:
             _set_membership(self.descendants, run.origin, run.no, is_member=is_live)
         if run.alias and is_live:
@@ -568,19 +599,19 @@ class State:
             if self.pool_ledger.is_within_limit(pool, count) and (wait := wait_ms(pool, count, self.meta.now))
         ]
         if waits:
-            self._dispatch_within(min(waits))
+            self.dispatch_within(min(waits))
 
-    def _dispatch_within(self, milliseconds: int) -> None:
+    def dispatch_within(self, milliseconds: int) -> None:
         """Ensure that the queue is dispatched again within the given time."""
         when = self.meta.now + milliseconds
         if not 0 < self.refill_at <= when:
             self.refill_at = when
             heapq.heappush(self.timers, (when, *REFILL_TIMER))
 
-    def pop_due(self, heap: list[Timer], now: int) -> list[Timer]:
-        """Pop the due timers in order, without duplicates."""
+    def pop_due(self, heap: list[Timer], now: int, last: tuple[int, int] | None) -> list[Timer]:
+        """Pop the due timers in order, without duplicates, up to the time and run `last`."""
         due: list[Timer] = []
-        while heap and heap[0][0] <= now:
+        while heap and heap[0][0] <= now and (last is None or heap[0][:2] <= last):
             timer = heapq.heappop(heap)
             if not due or due[-1] != timer:
                 due.append(timer)
@@ -649,7 +680,7 @@ class State:
         self.agenda.clear()
         self.reindex()
         if not self.queue.is_empty():
-            self._dispatch_within(AFTER_FAILURE_MS)  # pools may have refilled since the last dispatch
+            self.dispatch_within(AFTER_FAILURE_MS)  # pools may have refilled since the last dispatch
 
     def _roll_back_journals(self) -> None:
         for journal, ordinal, call in reversed(self._calls_before):
@@ -675,12 +706,13 @@ class State:
 
     def evict_plans(self) -> None:
         """Evict the plans that no live run uses, and raise the threshold to amortize the cost."""
-        used = {hash for run in self.runs.values() for hash in (run.plan, *run.previous_plans)}
-        self.plans = {hash: graph for hash, graph in self.plans.items() if hash in used}
+        self.plans = {hash: graph for hash, graph in self.plans.items() if hash in self.plan_users}
         self.max_plans = max(MAX_PLANS, 2 * len(self.plans))
 
     def evict_run(self, no: int) -> None:
         run = self.runs.pop(no, None)
+        if run is not None:
+            self.index_plans(run, is_used=False)
         self.added.pop(no, None)
         self.journals.pop(no, None)
         self.listeners.forget(no)
@@ -753,6 +785,8 @@ class State:
             self.set_vacancy_timer(app)
         self.queue.index_only()
         self.set_refill_timer()
+        if self.meta.is_behind:
+            self.dispatch_within(AFTER_FAILURE_MS)
 
     def _reindex_run(self, run: Run) -> None:
         self.pool_declarations.add(run)
@@ -768,14 +802,15 @@ class State:
         for step in waiting:
             self.enter_queue(step)
         stranded = [key for keys in self.placement.stranded.values() for key in keys]
-        self.placement.stranded.clear()
+        self.placement = Placement(self.scopes)
         for key in stranded:
-            self.placement.strand(self.line_of(self.steps[key]).requirements, key)
+            self.placement.strand(self.line_of(self.steps[key]).requirements, self.steps[key])
 
     def _reindex_step(self, step: Step) -> None:
         key = (step.run, step.scope, step.ordinal)
         self.children[step.run, step.scope][step.ordinal] = None
         self.index_peer(step, is_live=True)
+        self.waits.add(step)
         if step.member:
             self.attempts.setdefault(step.member, {})[key] = None
             line = self.line_of(step)
@@ -791,7 +826,7 @@ class State:
         if step.status == "queued":
             self.enter_queue(step)
         elif self.is_stranded(step):
-            self.placement.strand(self.line_of(step).requirements, key)
+            self.placement.strand(self.line_of(step).requirements, step)
         if step.due:
             self.set_timer(step.due, *key)
         if step.deadline:

@@ -61,7 +61,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import errors, items, jobs, possible_effects, shared_state, suspects
+from graft.engine import batches, errors, items, jobs, possible_effects, shared_state, suspects
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -105,6 +105,7 @@ from graft.engine.retries import (
 )
 from graft.engine.scheduler import affinity, fairness, pools, queue_timeout, ranking
 from graft.engine.scheduler.slot_ledger import TOTAL
+from graft.engine.scheduler.wait_index import SLEEPS
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
@@ -347,6 +348,7 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
             _sleep(s, step, s.meta.wall + decision.number)
         case "until":
             _sleep(s, step, decision.number - s.meta.clock_offset)
+            step.clock_jumps = s.meta.clock_jumps
         case "wait":
             s.agenda.append((WAIT, (step, decision)))
         case "items":
@@ -371,11 +373,27 @@ def _sleep(s: State, step: Step, until: int, reason: str = SLEEPING) -> None:
 
 def clock_moved(s: State, by: int) -> None:
     """Adjust the `until` timers after the system clock jumped forward by `by` ms."""
-    for key in sorted(key for key, step in s.steps.items() if step.wake and s.node_of(step).kind == "until"):
-        step = s.steps[key]
+    is_batched = s.meta.rules >= batches.BATCH_RULES
+    if is_batched:
+        s.meta.clock_jumps += by
+    for step in batches.start_scan(s, SLEEPS):
+        if is_batched:
+            follow_clock(s, step)
+        else:
+            _advance_until(s, step, by)
+
+
+def follow_clock(s: State, step: Step) -> None:
+    """Adjust an `until` for the jumps of the system clock that it has missed. Other steps are unaffected."""
+    _advance_until(s, step, s.meta.clock_jumps - step.clock_jumps)
+
+
+def _advance_until(s: State, step: Step, by: int) -> None:
+    if by and step.wake and s.node_of(step).kind == "until":
         s.edit(step)
         step.wake = max(step.wake - by, 1)
-        s.set_wake(step.wake, *key)
+        step.clock_jumps = s.meta.clock_jumps
+        s.set_wake(step.wake, *key_of(step))
 
 
 def enqueue(s: State, step: Step, reason: str = "") -> None:

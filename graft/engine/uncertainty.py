@@ -343,9 +343,11 @@ def blocking_member(s: State, step: Step) -> str | None:
 
 
 def runs_of(s: State, incarnation: int) -> list[int]:
-    """Return the live runs in which `incarnation` left orphans."""
-    affected = {step.run for step in s.steps.values() if step.orphan == incarnation}
-    return [run.no for run in s.live_runs() if run.no in affected]
+    """Return the live runs in which `incarnation` may have left orphans, and drop the others from the index."""
+    live = {no for no in s.orphaned.pop(incarnation, ()) if no in s.runs and s.runs[no].status not in FINAL}
+    if live:
+        s.orphaned[incarnation] = live
+    return sorted(live)
 
 
 def hold_undo(s: State, undo: Step, step: Step) -> bool:

@@ -54,7 +54,7 @@ class Decisions:
         self._successors = successors
         self._engine, self._decider, self._time, self._clock = engine, decider, time, clock
         self._waiting: deque[Decide] = deque()
-        self._backlog: Iterator[Decide] = iter(())  # left by earlier leaders
+        self._backlog: Iterator[Decide | None] = iter(())  # left by earlier leaders
         self._rejected: list[Decide] = []  # evaluated, but rejected by the log
         self._large: deque[Decide] = deque()  # the host evaluates these in a thread
         self._retry_at = math.inf
@@ -62,7 +62,7 @@ class Decisions:
         self.has_more = False  # the last time slice left work to do
 
     def start_term(self) -> None:
-        self._backlog, self.has_more = self._engine.undecided(), True
+        self._backlog, self.has_more = self._engine.search_undecided(), True
 
     def end_term(self) -> None:
         self._backlog, self._retry_at, self.has_more = iter(()), math.inf, False
@@ -113,7 +113,12 @@ class Decisions:
         return proposals + peer_calls
 
     def _next(self) -> Decide | None:
-        return self._waiting.popleft() if self._waiting else next(self._backlog, None)
+        if self._waiting:
+            return self._waiting.popleft()
+        for effect in self._backlog:
+            self.has_more = effect is None
+            return effect
+        return None
 
     def _decide(self, request: DecisionRequest) -> Decision | None:
         """Evaluate a decision, or return None if it is large."""

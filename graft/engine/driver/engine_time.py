@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from graft.engine import Engine
-from graft.engine.commands import SetClockOffset, TimersDue
+from graft.engine.commands import SetClockOffset
 from graft.engine.driver.orders import Order, ProposeCommand, SubmitCommand
 from graft.interfaces import Clock
 
@@ -109,7 +109,7 @@ class EngineTime:
         self._next_timers = self._engine.next_timer()
         if not self._is_in_flight and now >= self._not_before and self._seconds_left() <= 0:
             self._is_in_flight = True
-            orders.append(ProposeCommand(TimersDue(**self.stamp()), self._on_fired, self._on_rejected))
+            orders.append(ProposeCommand(self._engine.timers_due(**self.stamp()), self._on_fired, self._on_rejected))
         return orders
 
     def check_clock(self) -> list[Order]:

@@ -15,6 +15,7 @@ import msgspec
 from graft.api.validation import scheduled_params
 from graft.calendars import Due, next_due, scheduled_times, starts_at
 from graft.engine import Engine
+from graft.engine.batches import BATCH_SIZE
 from graft.engine.commands import (
     ActivateVersion,
     Command,
@@ -61,14 +62,16 @@ class Scheduler:
     def __init__(self, engine: Engine, view: StateView, values: Values, time: EngineTime, clock: Clock) -> None:
         self._engine, self._view, self._values, self._time, self._clock = engine, view, values, time, clock
         self._in_flight: set[str] = set()  # schedules with a proposal in flight
-        self._is_new_term = self._is_changed = False
+        self._unchecked: list[int] = []  # the runs that `_resume_interrupted` has yet to look at, newest first
+        self._is_changed = False
         self._next_poll = math.inf
         self._releases: list[str] = []  # the current one of each app
         self.is_enabled = True
 
     def start_term(self) -> None:
         self._in_flight.clear()
-        self._is_new_term = self._is_changed = True
+        self._unchecked = sorted(self._engine.state.runs, reverse=True)
+        self._is_changed = True
 
     def enable(self) -> None:
         self.is_enabled = True
@@ -113,11 +116,11 @@ class Scheduler:
         return orders
 
     def _resume_interrupted(self) -> list[Order]:
-        """Resume interrupted scheduled and triggered runs, since no user is attached to do so."""
-        if not self._is_new_term:
-            return []
-        self._is_new_term = False
-        unattended = [run for run in self._engine.state.live_runs() if run.schedule_lock or run.trigger]
+        """Resume a batch of interrupted scheduled and triggered runs, since no user is attached to do so."""
+        batch = map(self._engine.state.runs.get, reversed(self._unchecked[-BATCH_SIZE:]))
+        del self._unchecked[-BATCH_SIZE:]
+        self._is_changed |= bool(self._unchecked)
+        unattended = [run for run in batch if run is not None and (run.schedule_lock or run.trigger)]
         interrupted = [run for run in unattended if run.paused == INTERRUPTED]
         return [SubmitCommand(UnpauseRun(run.no, run.paused_at, **self._time.stamp())) for run in interrupted]
 

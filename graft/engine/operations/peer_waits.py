@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from graft.engine import steps
+from graft.engine import batches, steps
 from graft.engine.effects import Announced
 from graft.engine.records import NONE, REOPEN_TOPIC, ClosedSignal, Run, Step
+from graft.engine.scheduler.wait_index import peer_group
 from graft.engine.state import State
 
 
@@ -19,12 +20,17 @@ def wake(s: State, run: Run, topics: Iterable[int] | None = None) -> None:
     by_topic = s.peer_calls.get(run.no)
     if by_topic is None:
         return
-    keys = {key for topic in (by_topic if topics is None else topics) for key in by_topic.get(topic, ())}
-    for key in sorted(keys):
-        step = s.steps[key]
-        if step.awaits_peer:
-            s.move(step, "join")
-            s.effects.append(steps.decide(s, step))
+    waiters: list[Step] = []
+    for topic in sorted(by_topic if topics is None else set(topics)):
+        waiters += batches.start_scan(s, peer_group(run.no, topic))
+    for step in sorted(waiters, key=steps.key_of):
+        wake_step(s, step)
+
+
+def wake_step(s: State, step: Step) -> None:
+    """Have the leader look at the peer of a waiting step."""
+    s.move(step, "join")
+    s.effects.append(steps.decide(s, step))
 
 
 def requests_changed(s: State, run: Run, numbers: Iterable[int] | None = None) -> None:

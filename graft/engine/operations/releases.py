@@ -13,10 +13,11 @@ ends, because only outside events make offers.
 
 from __future__ import annotations
 
-from graft.engine import calls, steps
+from graft.engine import batches, calls, steps
 from graft.engine.commands import MoveRun
 from graft.engine.records import NONE, Release, Run, Step
 from graft.engine.scheduler import fairness
+from graft.engine.scheduler.wait_index import PARKED
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, Node
@@ -137,7 +138,11 @@ def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:
 
 def retry_parked(s: State) -> None:
     """Move the runs that wait for another release, after one has been offered."""
-    for key in sorted(s.blocked):
-        step = s.steps[key]
-        if awaits_release(s, step) and (untried := _untried_release(s, s.run_of(step))) is not None:
-            _move(s, s.run_of(step), untried)
+    for step in batches.start_scan(s, PARKED):
+        try_other_release(s, step)
+
+
+def try_other_release(s: State, step: Step) -> None:
+    """Move the run of a parked step if it waits for a release, and one has been offered."""
+    if awaits_release(s, step) and (untried := _untried_release(s, s.run_of(step))) is not None:
+        _move(s, s.run_of(step), untried)

@@ -189,6 +189,7 @@ def _install_plan(s: State, run: Run, command: UpgradeRun) -> None:
     s.meta.next_run += 1  # invalidate any `DropPlans` in flight
     s.edit(run)
     run.previous_plans, run.plan, run.base = (*run.previous_plans, run.plan), command.plan, command.base or run.base
+    s.index_plans(run, is_used=True)
     shared_pools.declare(s, run, shared_pools.declared(s.plans[run.plan]))
     undo.save_inputs(s, run.no, command.undo_inputs)
     root = s.scopes[run.no, 0]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from graft.engine import scopes, steps
+from graft.engine import batches, scopes, steps
 from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
@@ -141,12 +141,17 @@ def _precedes_restart(s: State, step: Step) -> bool:
 
 def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
     """Yield a section for each run that a call has superseded, and each run or step that can now acquire its key."""
+    admitted = 0
     while True:
         if s.superseded_runs:
             run, reason = s.superseded_runs.pop(0)
             if run.status not in FINAL:
                 yield run.no, partial(stop, s, run, reason)
         elif (owner := concurrency.next_owner(s)) is not None:
+            if batches.is_full(s, admitted):
+                yield 0, partial(batches.defer, s)
+                return
+            admitted += 1
             yield owner[0], partial(_admit, s, owner)
         else:
             return

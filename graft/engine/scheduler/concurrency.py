@@ -32,7 +32,7 @@ UNLIMITED: Final = 1 << 32
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:
     """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
-    waiting = len(s.keys.queue.waiting(key))
+    waiting = s.keys.queue.count(key)
     if not waiting and s.keys.held(key) < policy.limit:
         return PROCEED
     if policy.when_full == "reject":

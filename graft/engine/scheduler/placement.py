@@ -20,7 +20,18 @@ from typing import Final, NamedTuple
 import msgspec
 
 from graft.engine.graph import ELSEWHERE, JOB, Requirements
-from graft.engine.records import ANY_EXECUTOR, MOCK_EXECUTOR, ClusterConfig, Constraint, Member, Rules, Scope, Spread
+from graft.engine.records import (
+    ANY_EXECUTOR,
+    MOCK_EXECUTOR,
+    ClusterConfig,
+    Constraint,
+    Member,
+    Rules,
+    Scope,
+    Spread,
+    Step,
+)
+from graft.engine.scheduler.ordered import Ordered
 from graft.engine.scheduler.slot_ledger import MAX_JOBS, TOTAL, SlotLedger
 from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
@@ -47,7 +58,9 @@ class Placement:
 
     def __init__(self, scopes: Mapping[ScopeKey, Scope]) -> None:
         self._scopes = scopes
-        self.stranded: dict[Requirements, dict[StepKey, None]] = {}
+        self.stranded: dict[Requirements, dict[StepKey, str]] = {}  # with their reasons
+        # The same steps, in the order in which they return to the queue: by priority, and then the oldest run first.
+        self.by_reason: dict[tuple[Requirements, str], Ordered[StepKey, None]] = {}
         self._choices: dict[Requirements, Eligibility] = {}
 
     def forget_choices(self) -> None:
@@ -96,13 +109,20 @@ class Placement:
         least = min((counts.get(spread.domain_of(member), 0) for member in members), default=0)
         return [member for member in members if counts.get(spread.domain_of(member), 0) == least]
 
-    def strand(self, requirements: Requirements, key: StepKey) -> None:
-        self.stranded.setdefault(requirements, {})[key] = None
+    def strand(self, requirements: Requirements, step: Step) -> None:
+        key = (step.run, step.scope, step.ordinal)
+        self.stranded.setdefault(requirements, {})[key] = step.reason
+        self.by_reason.setdefault((requirements, step.reason), Ordered()).put(key, None, -step.priority)
 
     def discard(self, requirements: Requirements, key: StepKey) -> None:
         """Remove a stranded step, if present."""
-        steps = self.stranded.get(requirements)
-        if steps is not None and steps.pop(key, self) is None and not steps:
+        reason = self.stranded.get(requirements, {}).pop(key, None)
+        if reason is None:
+            return
+        self.by_reason[requirements, reason].remove(key)
+        if not self.by_reason[requirements, reason]:
+            del self.by_reason[requirements, reason]
+        if not self.stranded[requirements]:
             del self.stranded[requirements]
 
 

@@ -119,8 +119,11 @@ def declare_cluster_pools(s: State, pools: Iterable[DeclaredPool]) -> None:
     desired = {CLUSTER_PREFIX + pool.name: pool for pool in pools}
     drop(s, [name for name in sorted(s.pools) if is_cluster_pool(name) and name not in desired])
     declare(s, desired.items())
-    if s.has_type_limits or has_type_pools(s.pools):
+    if s.has_type_limits != has_type_pools(s.pools):
         _reindex_claims(s)
+    # The default limit applies to claims that have no pool of their own.
+    for name in s.queue.claims:
+        s.queue.pool_changed(name)
 
 
 def _reindex_claims(s: State) -> None:
