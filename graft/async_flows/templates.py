@@ -28,9 +28,11 @@ from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, decode, encode
 from graft.plan.actions import FlowAction, PythonAction, WaitAction
-from graft.plan.calls import REQUEST_PREFIX
+from graft.plan.calls import FORM_LABEL, REQUEST_PREFIX
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
+from graft.plan.types import render_type
+from graft.usercode.annotations import form_tree, type_tree
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named
 from graft.usercode.check_defaults import with_task_defaults
@@ -240,6 +242,7 @@ class _Compilation:
             check = self._complete_check(node.undo, undo, spec.trees(UNDO_PREFIX))
             node = evolve(node, undo=evolve(node.undo, check=check))
         self._check_undo(node.undo)
+        node = _with_form(node, spec)
         if spec.annotation is not None:
             node = evolve(node, labels=tuple(sorted(dict(node.labels + spec.annotation.labels).items())))
         if self._app is not None:
@@ -383,6 +386,17 @@ class _Compilation:
         if task is None or not isinstance(node.action, PythonAction):
             return check
         return with_task_defaults(check, node.action.target, list(differing_defaults(task, function, omitted)))
+
+
+def _with_form(node: Node, spec: StepSpec) -> Node:
+    """Return the node of a call, with `FORM_LABEL` if it needs that."""
+    if not (isinstance(node.action, WaitAction) and spec.has_python_type):
+        return node
+    annotation = spec.options["returns"]
+    form = form_tree(annotation)
+    if form == type_tree(annotation, argument=True):
+        return node
+    return evolve(node, labels=tuple(sorted((*node.labels, (FORM_LABEL, render_type(form))))))
 
 
 def _uses_default(task: Callable[..., Any], name: str, *, has_positional: bool) -> bool:

@@ -81,6 +81,9 @@ MAX_PATCHES: Final = 200
 PATCH_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/-]{0,63}")
 """The pattern of a valid name for `graft.patched`."""
 
+FORM_LABEL: Final = "graft.form"
+"""The label of a wait whose `returns` omits the fields of a pydantic model. Its value is the type that forms show."""
+
 CONTINUED_WAIT: Final = "Continues a wait after an invalid signal was set aside."
 """The `doc` of the step that repeats a wait, because its signal had the wrong type."""
 

@@ -63,13 +63,20 @@ _LISTS = (
 )
 _MAPPINGS = (dict, collections.abc.Mapping, collections.abc.MutableMapping)
 
+_Usage = Literal["argument", "result", "form"]
+
 
 def type_tree(annotation: Any, *, argument: bool) -> Any:
     """Return the type tree for the annotation of an argument or a result."""
-    return _tree(annotation, argument, ())
+    return _tree(annotation, "argument" if argument else "result", ())
 
 
-def _tree(annotation: Any, argument: bool, seen: tuple[Any, ...]) -> Any:
+def form_tree(annotation: Any) -> Any:
+    """Return the type of the input to ask a user for. It is not for validation, since a pydantic model accepts more."""
+    return _tree(annotation, "form", ())
+
+
+def _tree(annotation: Any, usage: _Usage, seen: tuple[Any, ...]) -> Any:
     try:
         if annotation in _SCALARS:
             return _SCALARS[annotation]
@@ -77,23 +84,23 @@ def _tree(annotation: Any, argument: bool, seen: tuple[Any, ...]) -> Any:
         return "any"
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
-        return _tree(arguments[0], argument, seen)
+        return _tree(arguments[0], usage, seen)
     if origin is Literal:
         return ("enum", tuple(arguments)) if all(isinstance(option, (str, int)) for option in arguments) else "any"
     if origin in (Union, types.UnionType):
-        return one_of(_tree(option, argument, seen) for option in arguments)
+        return one_of(_tree(option, usage, seen) for option in arguments)
     if origin is tuple:
-        return ("list", _tree(arguments[0], argument, seen) if len(set(arguments) - {...}) == 1 else "any")
+        return ("list", _tree(arguments[0], usage, seen) if len(set(arguments) - {...}) == 1 else "any")
     if origin in _LISTS:
-        return ("list", _tree(arguments[0], argument, seen))
+        return ("list", _tree(arguments[0], usage, seen))
     if origin in _MAPPINGS:
-        return ("table", _tree(arguments[1], argument, seen)) if arguments[0] is str else "record"
+        return ("table", _tree(arguments[1], usage, seen)) if arguments[0] is str else "record"
     if isinstance(annotation, typing.NewType):
-        return _tree(annotation.__supertype__, argument, seen)
-    return _class_tree(annotation, argument, seen) if isinstance(annotation, type) else "any"
+        return _tree(annotation.__supertype__, usage, seen)
+    return _class_tree(annotation, usage, seen) if isinstance(annotation, type) else "any"
 
 
-def _class_tree(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
+def _class_tree(cls: type[Any], usage: _Usage, seen: tuple[Any, ...]) -> Any:
     if issubclass(cls, enum.Enum):
         values = tuple(member.value for member in cls)
         return ("enum", values) if values and all(isinstance(value, (str, int)) for value in values) else "any"
@@ -104,30 +111,44 @@ def _class_tree(cls: type[Any], argument: bool, seen: tuple[Any, ...]) -> Any:
         return "record"
     if cls in registered:
         return "any"
+    if is_model(cls) and usage == "form":
+        return _model_form_tree(cls, (*seen, cls))
     if is_model(cls):
-        return "any" if argument else _model_tree(cls, (*seen, cls))  # as an argument, pydantic validates it
+        # As an argument, pydantic validates it.
+        return "any" if usage == "argument" else _model_tree(cls, (*seen, cls))
     fields = class_fields(cls)
     if fields is None:
         return "record" if issubclass(cls, dict) else ("list", "any") if issubclass(cls, (list, tuple, set)) else "any"
     return (
         "record",
-        tuple((name, _field_tree(hint, omittable, argument, (*seen, cls))) for name, hint, omittable in fields),
+        tuple((name, _field_tree(hint, omittable, usage, (*seen, cls))) for name, hint, omittable in fields),
     )
 
 
 def _model_tree(cls: Any, seen: tuple[Any, ...]) -> Any:
-    fields = {name: _tree(hint, False, seen) for name, hint in (field_annotations(cls) or {}).items()}
+    fields = {name: _tree(hint, "result", seen) for name, hint in (field_annotations(cls) or {}).items()}
     if cls.__pydantic_root_model__:
         return fields["root"]
     is_open = cls.model_config.get("extra") == "allow" or not fields
     return "record" if is_open else ("record", tuple(fields.items()))
 
 
+def _model_form_tree(cls: Any, seen: tuple[Any, ...]) -> Any:
+    fields = {}
+    for name, field in cls.model_fields.items():
+        key = field.validation_alias if isinstance(field.validation_alias, str) else name
+        tree = _tree(field.annotation, "form", seen)
+        fields[key] = tree if field.is_required() else optional(tree)
+    if cls.__pydantic_root_model__:
+        return next(iter(fields.values()))
+    return ("record", tuple(fields.items())) if fields else "record"
+
+
 def _field_tree(
-    hint: Any, omittable: Literal["never", "argument", "always"], argument: bool, seen: tuple[Any, ...]
+    hint: Any, omittable: Literal["never", "argument", "always"], usage: _Usage, seen: tuple[Any, ...]
 ) -> Any:
-    tree = _tree(hint, argument, seen)
-    absent = omittable == "always" or (argument and omittable == "argument")
+    tree = _tree(hint, usage, seen)
+    absent = omittable == "always" or (usage != "result" and omittable == "argument")
     return optional(tree) if absent else tree
 
 

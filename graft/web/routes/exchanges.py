@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 from attrs import frozen
@@ -13,9 +14,10 @@ from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
 from graft.app.analysis.outline import run_nodes
 from graft.plan.actions import WaitAction
-from graft.plan.calls import MAX_REQUEST_ID, REQUEST_PREFIX
+from graft.plan.calls import FORM_LABEL, MAX_REQUEST_ID, REQUEST_PREFIX
 from graft.plan.params import Param
-from graft.plan.types import Type, head, render_type
+from graft.plan.records import Node
+from graft.plan.types import Type, head, parse_type, render_type
 from graft.statuses import SIGNAL
 from graft.web.records import Cursor, Limit, RunRow, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
@@ -102,8 +104,16 @@ async def _read_forms(reader: RunReader, run_id: str, *, of_requests: bool) -> R
         if node.action.signal.startswith(REQUEST_PREFIX) == of_requests:
             name = node.action.signal.removeprefix(REQUEST_PREFIX)
             if name not in forms or not forms[name].is_awaited:
-                forms[name] = _form(name, node.returns or "any", waiting.get(path, "").startswith(SIGNAL))
+                forms[name] = _form(name, _data_type(node), waiting.get(path, "").startswith(SIGNAL))
     return RequestForms(sorted(forms.values(), key=lambda form: (not form.is_awaited, form.name)))
+
+
+def _data_type(node: Node) -> Type:
+    if text := dict(node.labels).get(FORM_LABEL):
+        # A user can set any label.
+        with suppress(ValueError):
+            return parse_type(text)
+    return node.returns or "any"
 
 
 def _form(name: str, data_type: Type, is_awaited: bool) -> RequestForm:
