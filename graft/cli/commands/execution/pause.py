@@ -15,6 +15,7 @@ from graft.app.location import Location
 from graft.app.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
+from graft.cli.options.run_filters import build_query, filter_options
 from graft.cli.options.runs import RunName, StepName, run_argument, runs_argument
 from graft.cli.render.terminal import note
 from graft.errors import ErrorCode, RunConflict, UsageError
@@ -160,18 +161,66 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
 
 
 @click.command("cancel")
-@run_argument()
+@run_argument(required=False)
 @click.argument("step_name", metavar="[STEP]", required=False, type=StepName())
+@click.option("--flow", metavar="FLOW", help="Only runs of FLOW (a name or a file).")
+@filter_options
+@click.option("--waiting", is_flag=True, help="Only runs that need attention.")
+@click.option("--hooks", is_flag=True, help="Include hook runs.")
+@click.option("--all", "is_all", is_flag=True, help="Select every unfinished run in the namespace, unless filtered.")
+@click.option("--yes", is_flag=True, help="Cancel the selected runs without asking.")
 @reason_option()
-@click.option("--json", "as_json", is_flag=True, help="Print events and the result as JSON Lines.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print events and the result, or each selected run, as JSON Lines."
+)
 @location_options
-def cancel(run: str, step_name: str | None, reason: str, as_json: bool, location: Location) -> int:
+def cancel(
+    run: str | None,
+    step_name: str | None,
+    flow: str | None,
+    where: str | None,
+    search: str | None,
+    since: str | None,
+    until: str | None,
+    waiting: bool,
+    hooks: bool,
+    is_all: bool,
+    yes: bool,
+    reason: str,
+    as_json: bool,
+    location: Location,
+) -> int:
     """Cancel a run and wait for its `finally` steps. With STEP, cancel only that step.
 
     RUN is an id, an id prefix, `@ALIAS` or `last`. STEP is a path such as `pick[1]/pack`, and can also be written as
     `RUN/STEP`. An undo can be cancelled only after it has given up, and its step then counts as not undone. Exits with
     0 if the cancellation succeeds.
+
+    Instead of RUN, select many unfinished runs with the filters of `graft runs`, or with --all. The command previews
+    them, and asks before it cancels them. Without a terminal or with --json, it only previews them, unless you pass
+    --yes. Runs that start after the preview are spared. It is safe to interrupt the command and to repeat it.
     """
+    filters = {"--flow": flow, "--where": where, "--search": search, "--since": since, "--until": until}
+    for option, text in filters.items():
+        # An unset shell variable must not widen the selection.
+        if text is not None and not text.strip():
+            raise UsageError(f"{option} is empty", hint="give it a value, or omit it")
+    is_bulk = is_all or waiting or any(filters.values())
+    if run is not None:
+        if is_bulk or hooks:
+            raise UsageError("specify either RUN or filters", hint="to select the runs of a flow, use --flow FLOW")
+        return cancel_one(run, step_name, reason, location, as_json=as_json)
+    if not is_bulk:
+        raise UsageError("no runs selected", hint="pass RUN, a filter such as --flow or --where, or --all")
+
+    from graft.cli.bulk_cancel import cancel_matching
+
+    query = build_query(flow, where, search, since, until, hooks=hooks, live=True)
+    return cancel_matching(query, reason, location, waiting=waiting, is_confirmed=yes, as_json=as_json)
+
+
+def cancel_one(run: str, step_name: str | None, reason: str, location: Location, *, as_json: bool) -> int:
+    """Cancel a step, or cancel a run and follow its clean-up. Return the exit code."""
     from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
     submitted: list[str] = []  # holds the run id once the cancellation is accepted

@@ -17,16 +17,13 @@ from graft.app.analysis.run_filter import (
     RunOrder,
     blocked_runs_filter,
     combine_filters,
-    parse_filter,
     sort_key,
-    time_range_filter,
     waiting_reasons,
 )
-from graft.app.flows.loading import flow_name
 from graft.app.location import Location
 from graft.cli.options.location import location_options
+from graft.cli.options.run_filters import build_query, filter_options
 from graft.cli.options.stale import stale_option
-from graft.cli.options.times import parse_when
 from graft.cli.read_session import read_or_stale
 from graft.cli.render import styles
 from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
@@ -48,20 +45,7 @@ if TYPE_CHECKING:
     epilog="Fields for --where: " + ", ".join(f"{name} ({about})" for name, (_, about, _) in FIELDS.items()) + ".",
 )
 @click.argument("flow", metavar="[FLOW]", required=False)
-@click.option(
-    "--where",
-    metavar="EXPR",
-    help="Only runs for which EXPR is true: \"status == 'failed' and params.env == 'prod'\".",
-)
-@click.option(
-    "--search",
-    metavar="TEXT",
-    help="Only runs whose id, flow name, parameters, labels or errors contain every word of TEXT.",
-)
-@click.option(
-    "--since", metavar="WHEN", help="Only runs that started since a duration ago (12h) or a timestamp (2026-01-31)."
-)
-@click.option("--until", metavar="WHEN", help="Only runs that started before WHEN.")
+@filter_options
 @click.option(
     "--sort", type=click.Choice(get_args(RunOrder)), default="newest", show_default=True, help="List these runs first."
 )
@@ -97,10 +81,7 @@ def command(
 
     `--all --json` streams every run.
     """
-    name = "" if flow is None else flow_name(flow)
-    started = time_range_filter(parse_when("--since", since, now_ms()), parse_when("--until", until, now_ms()))
-    expression = combine_filters(started, None if where is None else parse_filter(where))
-    query = RunQuery(name=name, hooks=hooks, where=expression, search=search or "", live=live or waiting)
+    query = build_query(flow, where, search, since, until, hooks=hooks, live=live or waiting)
     most = None if everything else limit
     if watch and as_json:
         raise UsageError(
@@ -124,7 +105,7 @@ def command(
     if as_json:
         return
     if not runs:
-        note("no runs" + (" match" if expression or search or waiting or live or flow else ""))
+        note("no runs" + (" match" if query.is_search or waiting or live or flow else ""))
         return
     for line in lines(runs, reasons, waiting=waiting):
         out(line)
