@@ -80,6 +80,7 @@ PAUSES: Final[dict[Pause, str]] = {
 
 # Reasons that the engine records for steps. Those of join rules are in `graft.plan.joins`.
 
+DELAYED: Final = "is delayed until "
 SLEEPING: Final = "sleeping"
 DEADLINE: Final = "until its block ends or times out"  # of a deadline's timer in an async flow
 SLEPT: Final = "slept"

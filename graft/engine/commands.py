@@ -19,6 +19,7 @@ from graft.engine.records import ClusterConfig, LastHeartbeat, Peer, ReleaseFlow
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
+from graft.plan.queueing import Queueing
 
 VERSION: Final = 1  # of the encoding
 
@@ -230,6 +231,7 @@ class CallPeer(Command):
     error: ErrorRecord | None = None
     follows_alias: bool = False
     retry: Annotated[PeerRetry | None, Since(14)] = None
+    queueing: Annotated[Queueing | None, Since(14)] = None  # of the run that it starts
 
 
 class PassMessages(Command):

@@ -334,7 +334,9 @@ class Engine:
         for when, run, scope_no, ordinal in due:
             scope = s.scopes.get((run, scope_no))
             step = s.steps.get((run, scope_no, ordinal))
-            if ordinal == NONE:
+            if ordinal == NONE and wall:
+                admission.end_delay(s, s.runs[run], when)
+            elif ordinal == NONE:
                 if scope is not None and scope.deadline == when and scope.status != "ended":
                     scopes.time_out(s, scope)
             elif step is not None:

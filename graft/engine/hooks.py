@@ -47,6 +47,8 @@ def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -
     caller.hooks += 1
     run = admission.add(s, hook_id(caller.id, caller.hooks), graph, caller.base)
     run.caller = caller.no
+    run.priority = caller.priority
+    run.tenant = caller.tenant
     shared_pools.declare(s, run, caller.shared_pools)
     # A hook starts on its caller's release, so it has not tried those that were offered since the caller joined that.
     run.moved = caller.moved

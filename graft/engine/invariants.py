@@ -209,7 +209,8 @@ def concurrency_keys_match_records(s: State) -> None:
     for run in s.live_runs():
         for name in run.keys_held:
             holders.setdefault(name, set()).add(run_owner(run.no))
-        if run.status == "queued" and not run.paused:
+        assert run.status == "queued" or not run.due_wall, f"{run} has started before it was due"
+        if run.status == "queued" and not (run.paused or run.due_wall):
             waiting.setdefault(run.waits_for, set()).add(run_owner(run.no))
         assert run.status != "queued" or not s.steps_of_run(run.no), f"{run} is queued but has steps"
     for key, step in s.steps.items():

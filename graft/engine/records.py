@@ -363,6 +363,7 @@ class Run(Record):
     tenant: str = ""  # the tenants of a flow take turns (`graft.engine.scheduler.fair_queue`)
     # While a delay keeps it `queued`, when it is due (Unix ms). Until then it neither holds nor waits for a key.
     due_wall: int = 0
+    is_due_by_clock: bool = False  # its delay was given as a time, so `due_wall` follows changes of the system clock
     # How `graft.engine.run_counts` counts it while it is unfinished, and the steps that decide that.
     activity: str = ""
     running_steps: int = 0
@@ -384,7 +385,9 @@ class Run(Record):
 
     @property
     def waits_for(self) -> str:
-        """The key that a queued run waits for: first its schedule's, then its flow's."""
+        """The key that a queued run waits for: first its schedule's, then its flow's. A delayed run has none."""
+        if self.due_wall:
+            return ""
         return schedule_key(self.schedule, self.backfill) if self.schedule_lock == "waits" else self.concurrency_key
 
     @property
@@ -397,6 +400,8 @@ class Run(Record):
 
     @property
     def keys_held(self) -> tuple[str, ...]:
+        if self.due_wall:
+            return ()
         return self.keys[: self.keys.index(self.waits_for)] if self.status == "queued" else self.keys
 
 

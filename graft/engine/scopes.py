@@ -650,6 +650,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     assert scope.no == 0, f"{scope} is not a root scope"
     s.move_run(run, ENDING[scope.outcome], suspects.final_reason(s, run, scope.outcome, scope.reason))
     run.ended_wall = s.meta.clock
+    run.due_wall = 0
     run.error = error
     run.paused = run.pause_note = ""
     run.pauses = close_pause(run.pauses, s.meta.clock)

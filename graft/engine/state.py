@@ -793,6 +793,13 @@ class State:
         for key in run.keys_held:
             self.keys.hold(key, run_owner(run.no))
         if run.status == "queued" and not run.paused:
+            self.index_queued_run(run)
+
+    def index_queued_run(self, run: Run) -> None:
+        """Have a queued run wait for the end of its delay, or else for its key."""
+        if run.due_wall:
+            self.set_wake(run.due_wall, *run_owner(run.no))
+        else:
             self.keys.wait(run.waits_for, run_owner(run.no), run.position)
 
     def rebuild_queue(self) -> None:

@@ -181,6 +181,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
     step = Step(
         run=scope.run, scope=scope.no, ordinal=ordinal, token=token + (s.meta.failovers << suspects.FAILOVER_SHIFT)
     )
+    step.priority = s.runs[scope.run].priority
     assert scope.status != "ended", f"cannot create a step in the finished {scope}"
     if (previous := s.steps.get(key_of(step))) is not None:
         assert previous.earlier, f"{step} already exists"
@@ -228,7 +229,7 @@ def become_ready(s: State, step: Step) -> None:
     if needs_decision(node, level):
         s.effects.append(decide(s, step))
     else:
-        step.priority = _priority_of(s, step, node, level)
+        step.priority = _priority_of(s, step, node, level) or s.run_of(step).priority
         proceed(s, step, node)
 
 

@@ -18,6 +18,7 @@ from graft.plan.actions import SleepAction
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.placement import required_anchors
 from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.queueing import MAX_PRIORITY
 from graft.plan.records import Block, Node, Plan
 from graft.plan.references import decode_and_validate
 from graft.plan.trees import Tree
@@ -26,7 +27,6 @@ GROUP: Final = 1  # index of the block that the step opens
 MAX_NODES: Final = 10_000  # added per run
 MAX_LEVELS: Final = 100  # nesting depth of additions
 MAX_ADDED_BYTES: Final = 6 << 20  # encoded size of one addition
-MAX_PRIORITY: Final = 100
 MAX_KEY: Final = 200  # characters of an idempotency key
 
 COPIES: Final = "copies"

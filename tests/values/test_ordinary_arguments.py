@@ -78,7 +78,11 @@ def mail_dag(html: str, user=None):
 def test_an_optional_param_takes_any_value_and_a_subclass_of_str_is_a_string():
     with site.testing():
         for function in (mail, mail_dag):
-            for user, shown in [(7, "int 7"), (None, "NoneType None"), ({mark_safe("a"): Email("b")}, "dict {'a': 'b'}")]:
+            for user, shown in [
+                (7, "int 7"),
+                (None, "NoneType None"),
+                ({mark_safe("a"): Email("b")}, "dict {'a': 'b'}"),
+            ]:
                 assert graft.run(function, {"html": mark_safe(HTML), "user": user}) == [*[f"str {HTML}"] * 3, shown]
 
 

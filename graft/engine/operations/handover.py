@@ -134,7 +134,16 @@ def pass_messages(
     aliases.end_hold(s, run)
     s.effects.append(Announced(run.no, None))
 
-    request = StartRun(command.run_id, command.plan, command.params, command.base, key=command.key, alias=run.alias)
+    request = StartRun(
+        command.run_id,
+        command.plan,
+        command.params,
+        command.base,
+        key=command.key,
+        alias=run.alias,
+        priority=run.priority,
+        tenant=run.tenant,
+    )
     if problem := command.problem or start(request, None, suspects.is_suspect(s, run)):
         run.buffered_answers = (*messages, *run.buffered_answers)
         _report_unread(s, run, f"the next run was not started ({problem[:MAX_PROBLEM]}), so ")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from graft.engine import jobs, scopes, steps, suspects
 from graft.engine.operations import answers
 from graft.engine.records import NONE, Run, Step, close_pause
-from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL
 
@@ -29,7 +28,7 @@ def unpause(s: State, run: Run, note: str = "") -> None:
         if scope.status == "concluding":
             s.effects.append(scopes.decide_outputs(s, scope))
     if run.status == "queued":
-        s.keys.wait(run.waits_for, run_owner(run.no), run.position)
+        s.index_queued_run(run)
     live = [step for step in s.steps_of_run(run.no) if step.status not in FINAL]
     for step in sorted(live, key=lambda step: (step.position, step.scope, step.ordinal)):
         _resume(s, step, shift)

@@ -27,5 +27,5 @@ def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str 
     for step in s.steps_of_run(run.no):
         if step.status == "queued":
             s.leave_queue(step)
-    if run.status == "queued":
+    if run.status == "queued" and not run.due_wall:
         s.keys.leave(run.waits_for, run_owner(run.no))

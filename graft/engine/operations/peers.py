@@ -31,6 +31,7 @@ from graft.plan import ErrorRecord, decode
 from graft.plan.actions import PeerAction
 from graft.plan.codec import hash_of_encoded
 from graft.plan.peers import CONFLICT, DESCENDANTS_VARIABLE, PeerFailure
+from graft.plan.queueing import DEFAULT_QUEUEING
 from graft.statuses import FINAL, PEER
 
 OBSOLETE: Final = "the step no longer awaits this command"
@@ -66,7 +67,14 @@ def start_command(peer: Peer, command: CallPeer) -> StartRun:
     start = command.start
     assert start is not None, f"{command} starts no run"
     return StartRun(
-        peer.id, start.plan, start.params, start.base, key=start.key, first_signal=command.message, alias=start.alias
+        peer.id,
+        start.plan,
+        start.params,
+        start.base,
+        key=start.key,
+        first_signal=command.message,
+        alias=start.alias,
+        **(command.queueing or DEFAULT_QUEUEING)._asdict(),
     )
 
 

@@ -1,12 +1,15 @@
-"""Admission of runs under a flow's `[concurrency]` and a schedule's `overlap`.
+"""Admission of runs under a start's `delay`, a flow's `[concurrency]` and a schedule's `overlap`.
 
 If its key is held, a run waits, is rejected, or cancels the holder. A scheduled run acquires its schedule's key first.
 A `queued` run has a root scope and params but no steps, so it has no deadline and needs no cleanup.
+
+A delayed run is `queued` too. It competes for its key only when it is due, and is cancelled if that rejects it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from functools import partial
 
 from graft.engine import batches, scopes, steps
@@ -21,7 +24,7 @@ from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
-from graft.statuses import FINAL
+from graft.statuses import DELAYED, FINAL
 
 EXISTS = "exists"  # rejection for an id in use, possibly by a duplicate of the same request
 WAITING_FOR_KEY = "waits for its turn: the key `{}` is taken"
@@ -52,6 +55,12 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is not None:
         run.concurrency_key = flow_key(run.name, command.key)
+    run.priority = command.priority
+    run.tenant = command.tenant
+    if _due_wall(s, command):
+        scopes.create_root(s, run, command.params)
+        _delay(s, run, command)
+        return
     if overlap is not None:
         run.schedule_lock = "has" if _schedule_is_free(s, command, overlap) else "waits"
         if run.schedule_lock == "waits":
@@ -68,6 +77,34 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         return
     scopes.create_root(s, run, command.params)
     _enqueue(s, run, policy)
+
+
+def _due_wall(s: State, command: StartRun) -> int:
+    """Return the wall time until which a start is delayed, or 0 if it is due already."""
+    due = command.due_wall - s.meta.clock_offset if command.due_wall else s.meta.wall + command.delay_ms
+    return due if due > s.meta.wall else 0
+
+
+def _delay(s: State, run: Run, command: StartRun) -> None:
+    run.due_wall = _due_wall(s, command)
+    run.is_due_by_clock = bool(command.due_wall)
+    due = datetime.fromtimestamp((run.due_wall + s.meta.clock_offset) // 1000, UTC)
+    run.status = "queued"
+    run.reason = f"{DELAYED}{due:%Y-%m-%d %H:%M:%S} UTC"
+    s.record_event(run.no, 0, NONE, run.status, run.reason, run.generation)
+    s.index_queued_run(run)
+
+
+def end_delay(s: State, run: Run, when: int) -> None:
+    """Admit a delayed run as if it were started now, unless its timer for `when` is obsolete."""
+    if run.due_wall != when:
+        return
+    s.edit(run)
+    run.due_wall = 0
+    run.started_wall = s.meta.clock
+    run.served = fairness.next_number(s)
+    if _acquire_flow_key(s, run):
+        _start_queued(s, run)
 
 
 def _enqueue(s: State, run: Run, policy: Concurrency) -> None:
@@ -92,6 +129,10 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     """Return a rejection reason if a run of flow `name` can neither start nor wait."""
     if rejection := quotas.check_start(s, name):
         return rejection
+    if _due_wall(s, command):
+        if overlap is not None or command.reused or command.excluded:
+            return "a backfill, or a run that skips nodes or is given their results, cannot have a delay"
+        return None  # Its key is checked when it is due.
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
@@ -166,17 +207,22 @@ def _admit(s: State, owner: Owner) -> None:
     assert run.status not in FINAL, f"the finished {run} is queued"
     s.keys.leave(run.waits_for, owner)
     s.keys.hold(run.waits_for, owner)
-    if run.schedule_lock == "waits" and not _acquire_flow_key(s, run):
-        return
+    if run.schedule_lock == "waits":
+        s.edit(run)
+        run.schedule_lock = "has"
+        if not _acquire_flow_key(s, run):
+            return
+    _start_queued(s, run)
+
+
+def _start_queued(s: State, run: Run) -> None:
     s.move_run(run, "start")
     run.started_wall = s.meta.clock
-    scopes.start_root(s, s.scopes[run_no, 0], {}, frozenset())
+    scopes.start_root(s, s.scopes[run.no, 0], {}, frozenset())
 
 
 def _acquire_flow_key(s: State, run: Run) -> bool:
-    """Try to acquire the flow's key after the schedule's. On failure, queue or cancel the run."""
-    s.edit(run)
-    run.schedule_lock = "has"
+    """Try to acquire the flow's key after a delay or the schedule's key. On failure, queue or cancel the run."""
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is None:
         return True

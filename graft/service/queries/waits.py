@@ -103,6 +103,8 @@ class WaitInspector:
 
     def run_reason(self, run: Run, *, with_position: bool = False) -> str:
         """Explain why a run has not started."""
+        if run.due_wall:
+            return run.reason
         return self._key_reason(run.waits_for, run_owner(run.no), with_position=with_position)
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:

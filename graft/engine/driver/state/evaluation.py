@@ -47,6 +47,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.pools import key_text
 from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.queueing import MAX_PRIORITY
 from graft.plan.spilled import INLINE_BYTES, MAX_ENTRY_BYTES, decode_stored, spill_fields, with_json_forms
 from graft.plan.tags import displayed, escape_input, exported, for_validation, listed_items, plain, view
 from graft.plan.types import convert, kind, parse_timestamp, problems
@@ -54,7 +55,6 @@ from graft.statuses import NO_ANSWER, WHEN_FALSE
 from graft.worker.spilled_inputs import InputLoader
 
 CACHED_PLANS: Final = 64
-MAX_PRIORITY: Final = 100
 MAX_INITIAL: Final = 100  # steps evaluated before a run starts
 MAX_INITIAL_BYTES: Final = 64 << 10  # total size of their results
 MAX_TIMESTAMP_MS: Final = 253_402_128_000_000  # 9999-12-30, which is representable in every time zone
