@@ -39,8 +39,10 @@ def dispatch(s: State) -> None:
         if s.is_legacy_standalone:
             lines = {s.queue.first_by_kind(lines)}
         number = s.meta.next_position
-        if not (lacking_resources and machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number))):
-            _place(s, *s.queue.first(lines, number))
+        if not (
+            lacking_resources and machines.try_reserve(s, *s.queue.first(lines | lacking_resources, number, s.flows))
+        ):
+            _place(s, *s.queue.first(lines, number, s.flows))
     s.set_refill_timer()
 
 
@@ -161,6 +163,7 @@ def _start_on(
     steps.start(s, step, member, line)
     if step.affinity is not None:
         affinity.record_start(s, step, step.affinity)
+    fairness.charge_tenant(s, run, step.priority, line)
     fairness.charge(s, run, has_priorities=has_priorities)
 
 

@@ -360,10 +360,9 @@ class Run(Record):
     # The unread ones that are about to pass to the next run. They are no longer among `buffered_answers`.
     passing: tuple[BufferedAnswer, ...] = ()
     priority: int = 0  # of its steps that have none of their own
-    tenant: str = ""  # the tenants of a flow take turns (`graft.engine.scheduler.fair_queue`)
+    tenant: str = ""  # the tenants of a flow take turns (`graft.engine.scheduler.tenants`)
     # While a delay keeps it `queued`, when it is due (Unix ms). Until then it neither holds nor waits for a key.
     due_wall: int = 0
-    is_due_by_clock: bool = False  # its delay was given as a time, so `due_wall` follows changes of the system clock
     # How `graft.engine.run_counts` counts it while it is unfinished, and the steps that decide that.
     activity: str = ""
     running_steps: int = 0
@@ -844,13 +843,22 @@ class Pool(NamedRecord):
     at: int = 0
 
 
+class TenantTurn(NamedTuple):
+    """The tenant that a ring served last (`graft.engine.scheduler.tenants`). Both fields are digests."""
+
+    ring: int
+    tenant: int
+
+
 class Flow(NamedRecord):
     """The fair queueing state of a flow with live runs (`graft.engine.scheduler.fair_queue`)."""
 
     type_tag = "flow"
+    first_fields = 3
 
     runs: int = 0  # live runs
     served: int = 0
+    turns: tuple[TenantTurn, ...] = ()  # the latest last
 
 
 class MinuteCounts(NamedTuple):

@@ -874,7 +874,7 @@ class State:
         if self.meta.rules < FAIR_RULES:
             return Rank()
         run = self.runs[step.run]
-        return Rank(step.priority, run.name, run.no, self.flows[run.name].served, run.served)
+        return Rank(step.priority, run.name, run.no, self.flows[run.name].served, run.served, run.tenant)
 
     def leave_queue(self, step: Step) -> None:
         """Remove a step from its queue, if it is in one."""

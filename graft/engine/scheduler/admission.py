@@ -87,7 +87,6 @@ def _due_wall(s: State, command: StartRun) -> int:
 
 def _delay(s: State, run: Run, command: StartRun) -> None:
     run.due_wall = _due_wall(s, command)
-    run.is_due_by_clock = bool(command.due_wall)
     due = datetime.fromtimestamp((run.due_wall + s.meta.clock_offset) // 1000, UTC)
     run.status = "queued"
     run.reason = f"{DELAYED}{due:%Y-%m-%d %H:%M:%S} UTC"

@@ -4,6 +4,9 @@ The next step is the oldest one of the least recently served run of the least re
 backlog therefore delays another by only one step. Start-time fair queueing (Goyal 1996) was rejected because a flow
 that is blocked on a pool accumulates unbounded credit.
 
+If the flow has runs with a tenant in that step's line, the slot goes to the tenant whose turn it is there instead
+(`graft.engine.scheduler.tenants`).
+
 To prevent starvation, one start in `AGING_INTERVAL` ignores priority and goes to the least recently served run,
 provided that at least `STARVATION_THRESHOLD` steps were queued or started since.
 
@@ -12,16 +15,17 @@ Service times are sequence numbers stored in the run and flow records. Before `F
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Set
+from collections.abc import Generator, Iterable, Iterator, Mapping, Set
 from typing import Final, TypeVar
 
 import msgspec
 
 from graft.engine.graph import QueueLine, Requirements, Uses
-from graft.engine.records import Spread
+from graft.engine.records import Flow, Spread
 from graft.engine.scheduler.ordered import Ordered
 from graft.engine.scheduler.placement import Eligibility
 from graft.engine.scheduler.queue import ReadyQueue
+from graft.engine.scheduler.tenants import TenantRing, last_served, tenant_number
 from graft.ids import StepKey
 from graft.plan.quantities import Amounts
 
@@ -49,6 +53,7 @@ class Rank(msgspec.Struct, frozen=True):
     run: int = 0
     flow_served: int = 0
     run_served: int = 0
+    tenant: str = ""
 
     @property
     def at_level(self) -> tuple[int, int]:
@@ -65,6 +70,21 @@ class _Flow:
     def __init__(self) -> None:
         self.runs: Ordered[int, _Heads] = Ordered()
         self.lines: dict[int, Ordered[int, None]] = {}
+        self.rings: dict[int, TenantRing] = {}  # by line
+
+    def join_line(self, line: int, run: int, tenant: str) -> None:
+        if line not in self.lines:
+            self.lines[line] = Ordered()
+            self.rings[line] = TenantRing()
+        served = self.runs.number(run)
+        self.lines[line].put(run, None, served)
+        self.rings[line].add(run, served, tenant_number(tenant))
+
+    def leave_line(self, line: int, run: int) -> None:
+        self.rings[line].remove(run, self.lines[line].number(run))
+        self.lines[line].remove(run)
+        if not self.lines[line]:
+            del self.lines[line], self.rings[line]
 
     def first_run(self, lines: Set[int]) -> tuple[int, int]:
         """Return `(last served, run)` for the next run that has a step in `lines`. There must be one."""
@@ -77,6 +97,8 @@ class _Flow:
         if (heads := self.runs.get(run)) is not None:
             self.runs.move(run, number)
             for line in heads.names():
+                tenant = self.rings[line].remove(run, self.lines[line].number(run))
+                self.rings[line].add(run, number, tenant)
                 self.lines[line].move(run, number)
 
 
@@ -201,7 +223,7 @@ class FairQueue:
             heads = Ordered()
             flow.runs.put(rank.run, heads, rank.run_served)
         heads.put(line, None, position)
-        flow.lines.setdefault(line, Ordered()).put(rank.run, None, flow.runs.number(rank.run))
+        flow.join_line(line, rank.run, rank.tenant)
 
     def _heads(self, priority: int, flow: str, run: int) -> _Heads:
         flow_queue = self._levels[priority].get(flow)
@@ -235,9 +257,7 @@ class FairQueue:
         heads.remove(line)
         if not len(heads):
             flow_queue.runs.remove(run)
-        flow_queue.lines[line].remove(run)
-        if not flow_queue.lines[line]:
-            del flow_queue.lines[line]
+        flow_queue.leave_line(line, run)
         if not flow_queue.lines:
             level.remove(flow)
         if not len(level):
@@ -358,12 +378,12 @@ class FairQueue:
         """Return the line whose node kind sorts first."""
         return min(lines, key=self._lines.__getitem__)
 
-    def first(self, lines: Set[int], number: int) -> tuple[QueueLine, StepKey]:
+    def first(self, lines: Set[int], number: int, flows: Mapping[str, Flow]) -> tuple[QueueLine, StepKey]:
         """Return the next step among `lines` for the start with this sequence number."""
         best = None
         ignores_priority = self.has_priorities and is_aging_start(number)
         for priority in sorted(self._levels, reverse=True):
-            candidate = self._first_of(priority, lines)
+            candidate = self._first_of(priority, lines, flows)
             if candidate is None:
                 continue
             served, position, *_ = candidate
@@ -375,15 +395,22 @@ class FairQueue:
         _, _, line, item = best
         return self._lines[line], item
 
-    def _first_of(self, priority: int, lines: Set[int]) -> tuple[int, int, int, StepKey] | None:
-        """Return `(run last served, position, line, step)` for the next step of a priority."""
-        for _, _, flow in self._levels[priority].in_order():
+    def _first_of(
+        self, priority: int, lines: Set[int], flows: Mapping[str, Flow]
+    ) -> tuple[int, int, int, StepKey] | None:
+        """Return `(run last served, position, line, step)` for the next step of a priority.
+
+        The first two are those of the run that has waited longest, even if another tenant has the turn.
+        """
+        for _, name, flow in self._levels[priority].in_order():
             if flow.lines.keys().isdisjoint(lines):
                 continue
             served, run = flow.first_run(lines)
             first = flow.runs[run].first_in(lines)
             assert first is not None, f"run {run} has no step in these lines"
             position, line = first
+            if flow.rings[line].has_tenants:
+                run = flow.rings[line].next_run(last_served(flows[name], priority, self._lines[line]))
             return served, position, line, self._steps.head((line, priority, run))[1]
         return None
 

@@ -6,7 +6,9 @@ They are updated only under contention, so a lone run pays nothing.
 from __future__ import annotations
 
 from graft.engine.commands import FAIR_RULES
+from graft.engine.graph import QueueLine
 from graft.engine.records import Flow, Run
+from graft.engine.scheduler import tenants
 from graft.engine.state import State
 
 
@@ -47,6 +49,14 @@ def enable(s: State) -> None:
     for run in s.live_runs():
         join(s, run)
     s.rebuild_queue()
+
+
+def charge_tenant(s: State, run: Run, priority: int, line: QueueLine) -> None:
+    """Pass the turn to the next tenant after a step started. This changes nothing in a flow without tenants."""
+    flow = s.flows.get(run.name)
+    if flow is not None and (run.tenant or flow.turns):
+        s.edit(flow)
+        flow.turns = tenants.turns_after(flow, priority, line, run.tenant)
 
 
 def charge(s: State, run: Run, *, has_priorities: bool) -> None:
