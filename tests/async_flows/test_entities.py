@@ -24,7 +24,7 @@ from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated
 from tests.async_flows.test_interaction import allow_secret_params
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 # ruff: noqa: F811
 
@@ -113,7 +113,7 @@ async def test_a_user_can_free_the_alias_but_retention_cannot(local, operation):
     failed = await fail_after_reply(local, counter)
     pruner = Pruner(local.node.member.host)
     pruner.default = RunRetention(age_ms=1)
-    await trio.sleep(1)
+    await pause(1)
     await pruner.prune()
     assert local.runs.status(failed) == "failed"
     await (local.runs.dismiss(failed) if operation == "dismiss" else local.runs.remove([failed]))
@@ -193,7 +193,7 @@ async def test_a_new_message_waits_for_the_handover_and_a_duplicate_command_is_i
     command = Successors(host.engine, host.view, host.values, host.orchestrator.time).command(host.view.run_no(first))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(send, local, reads_one, 2)
-        await trio.sleep(1)
+        await pause(1)
         await host.submitter.request(command)
     assert (await host.submitter.request(command)).refused == handover.OBSOLETE
     await idle(local)
@@ -229,7 +229,7 @@ async def test_a_signal_whose_wait_is_cancelled_as_the_flow_returns_passes_on(lo
     first = await send(local, debounces, 0)
     await local.reach("item_step-2", run_id=first)
     await local.runs.pause(first)
-    await trio.sleep(6)
+    await pause(6)
     await send(local, debounces, 1)
     await local.runs.unpause(first)
     assert await local.result(first) == [0]

@@ -11,7 +11,7 @@ import graft
 from graft.api.starts import Start
 from graft.errors import InvalidParams
 from tests.guest.attached import Workers, open_standalone, result_of
-from tests.support.waiting import until
+from tests.support.waiting import pause, until
 
 
 @graft.task
@@ -20,7 +20,7 @@ async def report() -> None: ...
 
 @graft.task
 async def rest() -> None:
-    await trio.sleep(0.05)
+    await pause(0.05)
 
 
 OLD_LIMITS = {"resources": {"bank": {"rate": "100/s"}}}
