@@ -1,7 +1,5 @@
 """The options of a start that decide when its run gets its turn: `priority`, `tenant` and `delay`."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
@@ -38,7 +36,7 @@ class Queueing(NamedTuple):
     @property
     def delay(self) -> Delay | None:
         """The delay as a caller would pass it. Raises UsageError if it is out of range."""
-        if self.due_wall:
+        if self.due_wall > 0:
             return _EPOCH + _check_due(self.due_wall) * _MILLISECOND
         return self.delay_ms / 1000 or None
 
