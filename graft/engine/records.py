@@ -286,6 +286,20 @@ class Notice(NamedTuple):
     ordinal: int
 
 
+class Shelving(NamedTuple):
+    """What was recorded when a run left memory, and is reverted when it wakes (`graft.engine.backlog.moves`)."""
+
+    # The `Lane.kind` of its first lane.
+    kind: str
+    # The names of its lanes, in the order of `LANE_KINDS`.
+    lanes: tuple[str, ...]
+    # The keys of its index rows and of the counters that include it (`graft.engine.backlog.rows`).
+    rows: tuple[bytes, ...]
+    counters: tuple[bytes, ...]
+    # The `Meta.clock_offset` that its `until` timers are based on.
+    clock_offset: int
+
+
 class Run(Record):
     """One execution of a plan. Invariant: `status` is final exactly when the root scope has ended."""
 
@@ -369,6 +383,8 @@ class Run(Record):
     queued_steps: int = 0
     # The wall time since which it has lacked a slot, or 0.
     queued_since: int = 0
+    # Set while the run waits on disk. It is then unfinished, but in none of the tables and indexes of `State`.
+    shelved: Shelving | None = None
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""
@@ -827,6 +843,13 @@ class Meta(Record):
         return self.wall + self.clock_offset
 
 
+class ShelvedDeclaration(NamedTuple):
+    """A declaration of a shared pool, and how many shelved runs have it."""
+
+    declaration: PoolDeclaration
+    runs: int
+
+
 class Pool(NamedRecord):
     """A resource pool named `FLOW/NAME`, `shared.NAME` or `cluster.NAME`.
 
@@ -835,12 +858,14 @@ class Pool(NamedRecord):
     """
 
     type_tag = "pool"
+    first_fields = 6
 
     limit: int = 0  # 0 is no limit
     count: int = 0  # 0 is no rate
     per_ms: int = 0
     debt: int = 0
     at: int = 0
+    shelved: tuple[ShelvedDeclaration, ...] = ()
 
 
 class TenantTurn(NamedTuple):
@@ -885,6 +910,28 @@ class RunCounts(NamedRecord):
     @property
     def unfinished(self) -> int:
         return self.queued + self.running + self.waiting
+
+
+LANE_KINDS: Final = ("slot", "key", "delay", "retry", "run", "message", "timer")
+"""What a shelved run can wait for. `slot` includes a worker and a pool."""
+
+
+class Lane(NamedRecord):
+    """The shelved runs of a flow that wait for the same thing. Invariant: `size` is positive."""
+
+    type_tag = "lane"
+
+    flow: str = ""
+    kind: str = ""
+    app: str = ""  # the stored name
+    # The queue line of a slot lane: the release, whether it is that of flow functions, and the pool claims.
+    release: str = ""
+    is_function: bool = False
+    uses: tuple[tuple[str, int], ...] = ()
+    # The number of its runs. A run with parallel steps can be in several lanes.
+    size: int = 0
+    # The number of runs whose first lane it is, so that a sum over lanes counts each run once.
+    runs: int = 0
 
 
 # Deployments, schedules and triggers

@@ -16,6 +16,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
+from graft.engine.backlog import rows as backlog_rows
+from graft.engine.backlog.shelf import Shelf
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, Requirements, level_in
@@ -34,6 +36,7 @@ from graft.engine.records import (
     Flow,
     FlowRetention,
     JobRecord,
+    Lane,
     Member,
     Meta,
     NamedRecord,
@@ -49,6 +52,7 @@ from graft.engine.records import (
     StoredReceipt,
     Token,
     Trigger,
+    alias_key,
     decode_record,
     digest,
     encode_record,
@@ -191,6 +195,8 @@ class State:
         self.alias_holds = self._add_table(AliasHold)
         self.apps = self._add_table(App)
         self.releases = self._add_table(Release)
+        self.lanes = self._add_table(Lane)
+        self.shelf = Shelf(lambda: self.writes, lambda: bool(self.lanes))
         self.hash = 0
 
         # Indexes
@@ -917,7 +923,33 @@ class State:
         """Return whether a step waits because no live member can run it."""
         return step.status == "waiting" and step.reason.startswith(UNPLACEABLE)
 
+    def unfinished_run(self, no: int) -> Run | None:
+        """Return a run unless it has finished. Absence from `runs` does not show that, since it may be shelved."""
+        run = self.runs.get(no)
+        if run is None:
+            return self.shelf.record(no)
+        return None if run.status in FINAL else run
+
+    def run_with_alias(self, alias: str) -> int:
+        """Return the number of the unfinished run that has an alias, or 0."""
+        if not alias or alias in self.aliases:
+            return self.aliases.get(alias, 0)
+        no = self.shelf.number(alias_key(alias))
+        return no if no and self.shelf.has(no) else 0
+
+    def is_awaited(self, no: int) -> bool:
+        """Return whether an unfinished step calls a run."""
+        return no in self.peer_calls or self.shelf.first(backlog_rows.callers(no)) is not None
+
+    def has_live_hooks(self, no: int) -> bool:
+        return no in self.hooks or self.shelf.number(backlog_rows.hook_count(no)) > 0
+
+    def count_descendants(self, origin: int) -> int:
+        """Count the unfinished runs with this `Run.origin`."""
+        return len(self.descendants.get(origin, ())) + self.shelf.number(backlog_rows.descendant_count(origin))
+
     def live_runs(self) -> list[Run]:
+        """Return the unfinished runs that are not shelved."""
         return [run for _, run in sorted(self.runs.items()) if run.status not in FINAL]
 
     def steps_of_run(self, run: int) -> list[Step]:

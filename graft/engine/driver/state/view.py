@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from graft.engine.backlog import rows as backlog_rows
 from graft.engine.driver.state.bounded_cache import LruCache
 from graft.engine.effects import Change, Happened, HistoryEvent, LazyChange
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
@@ -30,6 +32,7 @@ from graft.engine.records import (
     RUN_TABLES,
     App,
     Deployment,
+    Lane,
     Member,
     Meta,
     Release,
@@ -297,7 +300,39 @@ class StateView:
             if belongs_to(namespace, head.id):
                 yield self._decoded("runs", data)
 
+    def index(
+        self, prefix: bytes, start: bytes = b"", stop: bytes = backlog_rows.END, *, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Yield the rows of an index of shelved runs lazily, without its prefix (`graft.engine.backlog.rows`)."""
+        for key, _ in self.pages("keys", prefix + start, prefix + stop, group=prefix[:8], reverse=reverse):
+            yield key[len(prefix) :]
+
+    def lanes(self) -> list[Lane]:
+        return [self._decoded("meta", data) for _, data in self.scan("meta", b"lane:", b"lane;")]
+
+    def shelved_runs(
+        self, lane: str = "", *, low: int = 0, below: int | None = None, reverse: bool = False
+    ) -> Iterator[int]:
+        """Yield the shelved runs with low <= number < below lazily, oldest first: those of a lane, or all."""
+        prefix = backlog_rows.by_age(lane) if lane else backlog_rows.SHELVED
+        stop = backlog_rows.END if below is None else run_key(below)
+        return map(backlog_rows.run_of, self.index(prefix, run_key(low), stop, reverse=reverse))
+
+    def unfinished_runs(self, *, low: int = 0, below: int | None = None, reverse: bool = False) -> Iterator[int]:
+        """Yield the unfinished runs with low <= number < below lazily, oldest first, whether shelved or not.
+
+        A run may move between the two indexes with any entry, so start a new iteration after a checkpoint.
+        """
+        rows = self.pages("live", run_key(low), None if below is None else run_key(below), reverse=reverse)
+        resident = (int.from_bytes(key, "big") for key, mark in rows if mark != REMOVED)
+        yield from heapq.merge(resident, self.shelved_runs(low=low, below=below, reverse=reverse), reverse=reverse)
+
     def live_runs(self) -> list[int]:
+        """Return all unfinished runs. This reads a row for each, so prefer `unfinished_runs`."""
+        return list(self.unfinished_runs())
+
+    def resident_runs(self) -> list[int]:
+        """Return the unfinished runs that are not shelved."""
         return [int.from_bytes(key, "big") for key, mark in self.scan("live") if mark != REMOVED]
 
     def removed_runs(self) -> list[int]:

@@ -1,0 +1,1 @@
+"""Runs of apps that wait on disk. See `docs/internals/backlog.md`."""
