@@ -46,6 +46,10 @@ class QueueView:
     def finished(self) -> int:
         return self.succeeded + self.failed + self.cancelled
 
+    def age_ms(self, now: int) -> int:
+        """Return how long the oldest queued run has waited at `now`, or 0 if none is queued."""
+        return 0 if self.oldest_queued_at is None else max(0, now - self.oldest_queued_at)
+
 
 @frozen
 class ResourceView:

@@ -9,6 +9,7 @@ from graft import raft
 from graft.engine.driver.host import Host
 from graft.interfaces import Counter, Gauge
 from graft.observability.instruments import Reading, measure
+from graft.service.queries.queues import count_unfinished
 
 if TYPE_CHECKING:
     from graft.observability.prometheus import MemberCollector
@@ -53,7 +54,7 @@ HOST_METRICS: Final[tuple[Reading[Host], ...]] = (
     ),
     Reading(
         Gauge("graft_runs_live", "Unfinished runs in the cluster."),
-        lambda host: len(host.engine.state.live_runs()),
+        lambda host: count_unfinished(host.engine.state),
     ),
     Reading(
         Gauge("graft_steps_waiting", "Queued steps in the cluster."),

@@ -13,6 +13,7 @@ from graft.interfaces import Clock
 from graft.raft.driver import RaftDriver
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.service.metrics import collect_metrics
+from graft.service.queries.queues import count_unfinished
 from graft.version import __version__
 
 log = logging.getLogger("graft.cluster")
@@ -76,7 +77,7 @@ async def cluster_status(host: Host, space: SpaceMonitor, *, cluster: str, has_q
         store_quota_bytes=usage.quota_bytes,
         has_quorum=has_quorum,
         graft_version=__version__,
-        live_runs=len(host.engine.state.live_runs()),
+        live_runs=count_unfinished(host.engine.state),
         metrics=collect_metrics(host).summarize(),
         warnings=(*space.warnings(), *warnings(host.driver)),
     )

@@ -135,6 +135,13 @@ groups:
         annotations:
           summary: "No member can run a step of {{ $labels.flow_namespace }}/{{ $labels.flow }}"
           runbook: docs/reference/alerts.md#graftstepsunplaceable
+      - alert: GraftBacklogOld
+        expr: min by (job, namespace, flow_namespace, flow) (graft_queue_age_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A run of {{ $labels.flow_namespace }}/{{ $labels.flow }} has been queued for over 15 minutes"
+          runbook: docs/reference/alerts.md#graftbacklogold
       - alert: GraftQueueWaitHigh
         expr: |
           histogram_quantile(0.9, sum by (job, namespace, flow_namespace, flow, le) (

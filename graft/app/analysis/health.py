@@ -18,11 +18,13 @@ from graft.api.run_query import FAILING, RunQuery
 from graft.api.runs import RunSummary
 from graft.engine.driver.state.reasons import plain_reason
 from graft.errors import TOO_OLD, Rejected, UnknownFlow, UsageError
+from graft.formatting import counted, duration
 from graft.statuses import BAD
 
 GRACE_MS: Final = 60_000  # a shorter delay is never late
 SLOW_FACTOR: Final = 2
 MIN_SAMPLES: Final = 3
+OLD_BACKLOG_MS: Final = 900_000  # as in the alert GraftBacklogOld
 
 SCANNED_RUNS: Final = 1000  # the newest runs, in which the flows without a deployment are found
 RECENT_RUNS: Final = 12  # per flow
@@ -34,16 +36,17 @@ FAILURE_PAGE_SIZE: Final = 300
 
 @frozen
 class LateItem:
-    """A run or a schedule that is late.
+    """A run, a queue or a schedule that is late.
 
     Attributes:
         kind: `slow` for a run that has taken over twice its flow's usual time, `overdue` for a scheduled time that no
             scheduler has handled, and `missed` for a latest scheduled time that started no run.
+            `backlog` is a flow whose oldest queued run has waited over 15 minutes.
         name: The name of the flow.
         since: When it was expected to finish or to start.
     """
 
-    kind: Literal["slow", "overdue", "missed"]
+    kind: Literal["slow", "overdue", "missed", "backlog"]
     name: str
     since: int
     detail: str
@@ -167,6 +170,13 @@ def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int
         if usual and run.label == "running" and took > max(SLOW_FACTOR * usual, usual + GRACE_MS):
             detail = f"has run {took / usual:.1f} times as long as usual"
             yield LateItem("slow", run.name, now - took + usual, detail, run_id=run.run_id)
+
+
+def old_backlogs(queues: Iterable[QueueView], now: int) -> Iterator[LateItem]:
+    for queue in queues:
+        if (age := queue.age_ms(now)) > OLD_BACKLOG_MS:
+            detail = f"{counted(queue.queued, 'run')} queued, for up to {duration(age)}"
+            yield LateItem("backlog", queue.flow, now - age, detail)
 
 
 def late_schedules(schedules: Iterable[ScheduleView], now: int) -> Iterator[LateItem]:

@@ -169,6 +169,8 @@ def waiting_text(summary: RunSummary, reasons: str) -> str:
 
 def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reasons: str = "") -> list[Span]:
     waits_for = waiting_text(summary, reasons) or (summary.reason if summary.status == "queued" else "")
+    if summary.is_queued and not waits_for:
+        waits_for = "a slot, pool or key"
     status = styles.display_status(summary.label)
     label = formatting.status_label(summary.label) + (f", {summary.tolerated} failed" if summary.tolerated else "")
     return [

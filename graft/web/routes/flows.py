@@ -11,12 +11,13 @@ from graft.api.deployed_flows import deployed_start
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, ScheduleView, TriggerView, VersionView
 from graft.api.params import ParamView, RunParams, param_view, reusable_params
 from graft.api.protocol import RunReader, Service
+from graft.api.resources import QueueView
 from graft.api.validation import validate_alias
 from graft.app.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
-from graft.app.analysis.health import KnownFlow, known_flow, known_flows
+from graft.app.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
 from graft.app.file_diffs import FileDiff, diff_file
 from graft.errors import UnknownFlow
-from graft.web.records import Cursor, Limit, RunRow, StartedRun, run_row
+from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Route
 
 Version = Annotated[int, Meta(ge=0, le=MAX_VERSION_NUMBER)]
@@ -45,6 +46,15 @@ class FlowPage:
 
     items: tuple[FlowRow, ...]
     next_cursor: str | None
+
+
+@frozen
+class QueueList:
+    """A page of queues, sorted by flow. `is_counted` is false if the member is too old to report any."""
+
+    items: list[QueueView]
+    next_cursor: str | None
+    is_counted: bool
 
 
 @frozen
@@ -94,6 +104,13 @@ async def list_flows(reader: RunReader, limit: Limit = 200, cursor: Cursor = "")
     """List the flows that are deployed, have schedules, or have one of the 1,000 newest runs."""
     flows = await known_flows(reader, cursor, limit + 1)
     return FlowPage(tuple(map(_flow_row, flows[:limit])), flows[limit - 1].name if len(flows) > limit else None)
+
+
+async def list_queues(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> QueueList:
+    """List the flows that have unfinished or recent runs, with the length, age and throughput of their queues."""
+    queues = await flow_queues(reader)
+    items, next_cursor = paginate(queues or (), lambda queue: (queue.flow,), limit, cursor)
+    return QueueList(items, next_cursor, is_counted=queues is not None)
 
 
 async def get_flow(reader: RunReader, name: str) -> FlowDetail:
@@ -161,6 +178,7 @@ async def remove_flow(service: Service, name: str) -> None:
 
 ROUTES = (
     Route("GET", "/flows", list_flows, "Workflows/Deployments"),
+    Route("GET", "/queues", list_queues, "Workflows/Queues"),
     Route("GET", "/flows/{name}", get_flow, "Workflows/Deployment"),
     Route("GET", "/flows/{name}/source", get_flow_source, "Workflows/File"),
     Route("GET", "/flows/{name}/changes", get_flow_changes, "Workflows/Deployment"),

@@ -49,6 +49,7 @@ class BackfillTime:
     run_id: str
     status: str | None
     is_parked: bool = False
+    is_queued: bool = False
 
 
 @frozen
@@ -112,7 +113,7 @@ async def preview_backfill(reader: RunReader, name: str, start: Bound, end: Boun
         run_id = scheduled_run_id(name, at)
         try:
             run = await reader.summary(run_id)
-            items.append(BackfillTime(at, run_id, run.condition, run.is_parked))
+            items.append(BackfillTime(at, run_id, run.condition, run.is_parked, run.is_queued))
         except UnknownRun:
             items.append(BackfillTime(at, run_id, None))
     return BackfillPreview(items)

@@ -35,6 +35,10 @@ def blocked(reason, values, flow="order"):
     return {f'graft_steps_blocked{{job="graft",flow="{flow}",reason="{reason}"}}': values}
 
 
+def queue_age(values, instance="a"):
+    return {f'graft_queue_age_seconds{{job="graft",flow="order",instance="{instance}"}}': values}
+
+
 TWO = member("a", leads=1) | member("b")
 THREE = TWO | member("c")
 PARKED_RUN = blocked("parked", "1x60") | {'graft_runs_parked{job="graft",flow="order"}': "1x60"}
@@ -49,6 +53,8 @@ SCENARIOS = {
     "no pod is back a day later": (NONE, MINUTES, ["MetricsAbsent"]),
     "an app has no worker": (THREE | blocked("no_worker", "1x60"), 30, ["StepsWithoutWorker"]),
     "its workers restart": (THREE | blocked("no_worker", "_x30 1 stale"), 30, []),
+    "a queue stalls": (THREE | queue_age("0+60x60"), 30, ["BacklogOld"]),
+    "only a lagging member sees a queue": (THREE | queue_age("0+60x60") | queue_age("0x60", "b"), 30, []),
     "a run is parked": (THREE | PARKED_RUN, 30, ["RunsParked"]),
     "a step of another flow is parked too": (
         THREE | PARKED_RUN | blocked("parked", "1x60", "other"),

@@ -10,13 +10,13 @@ from typing import Final
 from graft.api.inspection import OutlineQuery
 from graft.api.protocol import RunReader
 from graft.api.runs import RunSummary
-from graft.app.analysis.health import latest_runs
+from graft.app.analysis.health import flow_queues, latest_runs
 from graft.app.analysis.inspection.records import FlowGrid, FlowTrends, GridCell, GridRow, RunDuration
 from graft.app.analysis.inspection.tree import OutlineTree
 from graft.errors import UnknownRun
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
-from graft.statuses import BAD
+from graft.statuses import BAD, FINAL
 
 MAX_ROWS: Final = 300
 
@@ -31,6 +31,7 @@ def _duration(run: RunSummary, now: int) -> RunDuration:
         run.scheduled_for,
         run.tolerated,
         run.is_parked,
+        run.is_queued,
     )
 
 
@@ -44,7 +45,13 @@ async def read_trends(reader: RunReader, name: str, limit: int, now: int) -> Flo
     runs = tuple(_duration(run, now) for run in await latest_runs(reader, name, limit))
     outcomes = [run.status == "succeeded" for run in runs if run.status in ("succeeded", *BAD)]
     rate = sum(outcomes) / len(outcomes) if outcomes else None
-    return FlowTrends(runs, _percentile(runs, 50), _percentile(runs, 95), rate)
+    period_ms = 0
+    if any(run.status not in FINAL for run in runs):
+        queue = next((queue for queue in await flow_queues(reader) or () if queue.flow == name), None)
+        if queue is not None and queue.succeeded + queue.failed > len(outcomes):
+            rate = queue.succeeded / (queue.succeeded + queue.failed)
+            period_ms = queue.period_ms
+    return FlowTrends(runs, _percentile(runs, 50), _percentile(runs, 95), rate, period_ms)
 
 
 async def read_grid(reader: RunReader, name: str, limit: int, now: int) -> FlowGrid:

@@ -23,6 +23,7 @@ class RunLink:
     name: str
     status: str
     is_parked: bool
+    is_queued: bool
 
 
 @frozen
@@ -48,6 +49,7 @@ class RunDetail:
         starter: The run whose flow started it, or "". That may have been removed.
         awaited_run: If it only waits, and waits for other runs, the first of those. Otherwise "".
         is_parked: True if its code cannot replay or continue it. `status` is then usually `waiting`.
+        is_queued: True if it only lacks a slot, a pool, a key or a worker. `status` is then usually `running`.
         is_async: True if its flow is an async function, and False if it is a DAG.
         dismissed: If its failure was dismissed, the user and their note. Otherwise "".
         has_conversation: True if its recent steps include those of an agent.
@@ -90,6 +92,7 @@ class RunDetail:
     awaited_run: str
     dismissed: str
     is_parked: bool
+    is_queued: bool
     is_async: bool
     has_conversation: bool = False
     version: int | None = None
@@ -387,6 +390,7 @@ class RunDuration:
     scheduled_for: int | None
     tolerated: int
     is_parked: bool
+    is_queued: bool
 
 
 @frozen
@@ -402,10 +406,13 @@ class FlowGrid:
 class FlowTrends:
     """The latest runs of a flow, ordered as in `FlowGrid`.
 
-    The percentiles cover successful runs. `success_rate`, from 0 to 1, ignores unfinished and cancelled runs.
+    The percentiles cover successful runs. `success_rate`, from 0 to 1, ignores unfinished and cancelled runs. In a
+    backlog the latest runs are unfinished, so it covers those that finished in the last `success_period_ms` instead.
+    Otherwise that field is 0.
     """
 
     runs: tuple[RunDuration, ...]
     median_ms: int | None
     p95_ms: int | None
     success_rate: float | None
+    success_period_ms: int

@@ -55,7 +55,9 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         signals=tuple(sorted({wait.signal for wait in waits if wait.signal})),
         operations=tuple(_operations(view)),
         parent=view.run_id.rpartition(HOOK_MARK)[0] or None,
-        hooks=tuple(RunLink(hook.run_id, hook.name, hook.condition, hook.is_parked) for hook in view.hooks),
+        hooks=tuple(
+            RunLink(hook.run_id, hook.name, hook.condition, hook.is_parked, hook.is_queued) for hook in view.hooks
+        ),
         last_event=outline.seq,
         cost=view.cost,
         app=view.app,
@@ -65,6 +67,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         awaited_run=view.awaited_run,
         dismissed=view.dismissed,
         is_parked=view.is_parked,
+        is_queued=view.is_queued,
         is_async=is_async(view.plan.root),
     )
 

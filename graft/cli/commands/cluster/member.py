@@ -11,6 +11,7 @@ import click
 from graft.api import exit_codes
 from graft.api.json_records import member_record, status_record
 from graft.api.membership import RegionReport
+from graft.api.resources import QUEUES_SINCE, QueueView
 from graft.app.analysis.cluster_upgrade import (
     ClusterUpgrade,
     check_held_back,
@@ -27,6 +28,7 @@ from graft.cli.options.timeouts import parse_timeout
 from graft.cli.read_session import read
 from graft.cli.render.activity import MEMBER_COLUMNS, member_row, print_regions
 from graft.cli.render.apps import app_records, print_apps
+from graft.cli.render.queues import print_queues, queue_records
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, flush, note, out, out_json
 from graft.errors import Denied, GraftError, Unreachable
@@ -209,7 +211,7 @@ def finalize_upgrade(plan: bool, as_json: bool, location: Location) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @location_options
 def status_command(as_json: bool, location: Location) -> int:
-    """Show a cluster's leader, log, storage and members, and the apps of a namespace with their releases and workers.
+    """Show a cluster's leader, log, storage and members, and a namespace's queues, apps, releases and workers.
 
     If members have regions, also shows which region losses the cluster and its blobs would survive.
 
@@ -222,15 +224,17 @@ def status_command(as_json: bool, location: Location) -> int:
         has_regions = status.has_quorum and any(member.region for member in members)
         regions = await _regions(client) if has_regions else None
         apps, workers = await _apps(client, status)
+        queues = await _queues(client, status)
         if as_json:
             record = status_record(status) | {"members": [member_record(member, stale=True) for member in members]}
             record |= {"regions": None if regions is None else attrs.asdict(regions)}
-            out_json(record | app_records(apps, workers))
+            out_json(record | app_records(apps, workers) | queue_records(queues))
         else:
             _print_status(status, members)
             if regions is not None:
                 out()
                 print_regions(regions)
+            print_queues(queues)
             if apps:
                 out()
                 print_apps(apps, workers)
@@ -256,16 +260,27 @@ async def _apps(client: Client, status: ClusterStatus) -> tuple[Sequence[AppView
     return apps, await client.workers() if apps else ()
 
 
+async def _queues(client: Client, status: ClusterStatus) -> Sequence[QueueView]:
+    if status.cluster_version < QUEUES_SINCE:
+        return ()
+    try:
+        return await client.queues(stale=True)
+    except Denied:
+        return ()  # The apps need the same role, so the refusal has been reported.
+
+
 def _print_stored_apps(location: Location, *, as_json: bool) -> None:
     """Print the apps of a data directory without an owner, since that is its state whenever no worker is running."""
     try:
         apps = read(location, lambda reader: reader.apps())
+        queues = [queue for queue in read(location, lambda reader: reader.queues()) if queue.period_ms]
     except GraftError:
         return  # The caller reports that no process is serving it.
     if apps and as_json:
-        out_json(app_records(apps, ()))
+        out_json(app_records(apps, ()) | queue_records(queues))
     elif apps:
         print_apps(apps, ())
+        print_queues(queues)
     flush()  # The error follows on standard error.
 
 

@@ -27,6 +27,7 @@ from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
 from graft.service.queries.apps import app_views
+from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
 
 OTHER: Final = "(other)"  # replaces the label values beyond a limit
@@ -58,6 +59,11 @@ BLOCKED: Final = Gauge(
     (*FLOW, "reason"),
 )
 PARKED_RUNS: Final = Gauge("graft_runs_parked", "Runs that their code cannot replay or continue.", FLOW)
+QUEUED_RUNS: Final = Gauge("graft_runs_queued", "Runs that only lack a slot, pool, concurrency key or worker.", FLOW)
+QUEUE_AGE: Final = Gauge("graft_queue_age_seconds", "How long the oldest queued run has waited, or 0.", FLOW)
+RECENT_RUNS: Final = Gauge(
+    "graft_runs_recent", "Runs that `started`, `finished` or `failed` in the last 60 minutes.", (*FLOW, "event")
+)
 LATE_SECONDS: Final = Gauge("graft_schedule_late_seconds", "How long a scheduled run is overdue or queued.", FLOW)
 SKIPPED: Final = Gauge("graft_schedules_skipped", "Active schedules whose latest time started no run.", FLOW)
 
@@ -202,6 +208,7 @@ class FlowMetrics(MemberObserver):
         for number in parked_runs:
             gauges[PARKED_RUNS][self._labels(state.runs[number].name)] += 1
         self._sample_apps(gauges)
+        self._sample_queues(gauges, now)
         queued = (run for run in state.runs.values() if run.status == "queued" and run.schedule)
         due = [(run.name, run.started_wall) for run in queued if not (run.backfill or run.paused)]
         for schedule in state.schedules.values():
@@ -212,6 +219,16 @@ class FlowMetrics(MemberObserver):
             labels = self._labels(flow)
             gauges[LATE_SECONDS][labels] = max(gauges[LATE_SECONDS][labels], _seconds(since, now))
         return gauges
+
+    def _sample_queues(self, gauges: Measurements, now: int) -> None:
+        for queue in queue_views(self._host.engine.state, self._host.view, now):
+            labels = self._labels(queue.flow)
+            gauges[QUEUED_RUNS][labels] += queue.queued
+            gauges[QUEUE_AGE][labels] = max(gauges[QUEUE_AGE][labels], queue.age_ms(now) / 1000)
+            if queue.period_ms:
+                gauges[RECENT_RUNS][*labels, "started"] += queue.started
+                gauges[RECENT_RUNS][*labels, "finished"] += queue.finished
+                gauges[RECENT_RUNS][*labels, "failed"] += queue.failed
 
     def _sample_apps(self, gauges: Measurements) -> None:
         """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""

@@ -2,7 +2,8 @@ import { SearchX } from "lucide-react";
 import { Fragment } from "react";
 import { Link, useParams } from "react-router";
 import { Async, Card, Empty, Page } from "../components";
-import { useFlows } from "../flows/queries";
+import { useFlows, useQueues } from "../flows/queries";
+import { QueueStats, QueueTable } from "../flows/Queues";
 import { flowUrl } from "../lib/urls";
 import { AppStatus } from "./AppsPage";
 import { useApps } from "./queries";
@@ -54,13 +55,16 @@ export function AppPage() {
   const { name = "" } = useParams();
   const query = useApps();
   const app = query.data?.find((other) => other.name === name);
+  const queues = useQueues()?.filter((queue) => queue.app === name) ?? [];
   return (
     <Page title={name} badge={app && <AppStatus app={app} />} subtitle={app && <Flows app={name} />}>
       <Async query={query}>
         {() =>
           app ? (
             <div className="apps-page stack">
-              <StrandedWork app={app} />
+              <QueueStats queues={queues} />
+<StrandedWork app={app} />
+{queues.length > 1 && <QueueTable queues={queues} />}
               <Releases app={app} />
               <Workers app={name} />
             </div>

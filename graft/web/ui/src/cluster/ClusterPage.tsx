@@ -3,6 +3,8 @@ import { Crown, Laptop } from "lucide-react";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, type Column, Empty, Notice, Page, Stats, Table } from "../components";
+import { useQueues } from "../flows/queries";
+import { QueueTable } from "../flows/Queues";
 import { formatBytes, formatCost, formatCount, humanize } from "../lib/format";
 import { Regions } from "./Regions";
 import { Resources } from "./Resources";
@@ -104,6 +106,8 @@ function Members({ status, members }: { status: Schemas["ClusterHealth"]; member
 export function ClusterPage() {
   const query = useQuery({ ...LIVE, queryKey: ["cluster"], queryFn: () => unwrap(api.GET("/api/v1/cluster")) });
   const status = query.data?.status;
+  // Like the resources, the queues cannot be read without a quorum.
+  const queues = useQueues({ enabled: !!query.data?.resources })?.filter((queue) => queue.queued) ?? [];
   return (
     <Page
       title="Cluster"
@@ -119,17 +123,17 @@ export function ClusterPage() {
       <Async query={query}>
         {({ members, resources, executors }) => (
           <>
-            {status ? (
-              <Members status={status} members={members} />
-            ) : (
+            {status && <Members status={status} members={members} />}
+{resources && <QueueTable queues={queues} />}
+<Resources resources={resources} />
+{!status && (
               <Card flush>
                 <Empty icon={Laptop} title="Local data directory">
                   There are no members to show. Try a three-member cluster with <code>graft dev</code>.
                 </Empty>
               </Card>
             )}
-            <Resources resources={resources} />
-            {status && (
+{status &&  (
               <Card flush title="Executors">
                 <Table
                   label="Executors"

@@ -20,7 +20,7 @@ import {
 import type { ReactNode } from "react";
 import { humanize } from "../lib/format";
 
-export type Tone = "neutral" | "success" | "danger" | "active" | "warning";
+export type Tone = "neutral" | "success" | "danger" | "active" | "warning" | "queued";
 
 const LOOKS: Record<string, [Tone, LucideIcon]> = {
   succeeded: ["success", CircleCheck],
@@ -33,6 +33,7 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
   finalising: ["active", LoaderCircle],
   concluding: ["active", LoaderCircle],
   undoing: ["warning", Undo2],
+  queued: ["queued", CircleDashed],
   waiting: ["warning", Clock],
   paused: ["warning", CirclePause],
   backing_off: ["warning", RotateCw],
@@ -48,9 +49,11 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
 
 const lookOf = (status: string): [Tone, LucideIcon] => LOOKS[status] ?? ["neutral", CircleDashed];
 
-/** Return the status to show for a run or a step. The API reports "parked" in a field of its own. */
-export const shownStatus = (subject: { status: string; is_parked?: boolean; parks_run?: boolean }) =>
-  subject.is_parked || subject.parks_run ? "parked" : subject.status;
+/** Return the status to show for a run or a step. The API reports "parked" and "queued" in separate fields. */
+export function shownStatus(subject: { status: string; is_parked?: boolean; parks_run?: boolean; is_queued?: boolean }) {
+  if (subject.is_parked || subject.parks_run) return "parked";
+  return subject.is_queued && subject.status === "running" ? "queued" : subject.status;
+}
 
 /** Return the `data-tone` of a run or step status. */
 export const toneOf = (status: string) => lookOf(status)[0];

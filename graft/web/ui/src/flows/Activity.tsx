@@ -7,6 +7,11 @@ import { formatDuration, formatTime, plural } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
 import { describeRun, Grid } from "./Grid";
+import { useQueues } from "./queries";
+import { describePeriod, QueueStats } from "./Queues";
+
+/** Format a rate from 0 to 1. It never rounds failures away. */
+const formatRate = (rate: number) => `${rate < 1 ? Math.min(99, Math.round(rate * 100)) : 100}%`;
 
 function DurationChart({ runs }: { runs: Schemas["RunDuration"][] }) {
   const longest = Math.max(1, ...runs.map((run) => run.took_ms));
@@ -56,16 +61,19 @@ export function Activity({ name }: { name: string }) {
     queryFn: () => unwrap(api.GET("/api/v1/flows/{name}/trends", { params: { path: { name } } })),
   });
   const finished = query.data?.runs.filter((run) => isFinal(run.status)).reverse() ?? [];
+  const queues = useQueues()?.filter((queue) => queue.flow === name) ?? [];
+  const note = query.data?.runs.length ? `last ${plural(query.data.runs.length, "run")}` : "";
   return (
     <>
+      <QueueStats queues={queues} />
       <Async query={query}>
-        {({ runs, success_rate, median_ms, p95_ms }) => (
+        {({ runs, success_rate, success_period_ms, median_ms, p95_ms }) => (
           <Stats
             items={[
               { label: "Last run", value: <Time at={runs[0]?.started_at} /> },
-              { label: "Success rate", value: success_rate === null ? null : `${Math.round(success_rate * 100)}%` },
-              { label: "Median duration", value: median_ms && formatDuration(median_ms) },
-              { label: "95th percentile", value: p95_ms && formatDuration(p95_ms) },
+              { label: "Success rate", value: success_rate === null ? null : formatRate(success_rate), note: success_period_ms ? describePeriod(success_period_ms) : note },
+              { label: "Median duration", value: median_ms && formatDuration(median_ms), note },
+              { label: "95th percentile", value: p95_ms && formatDuration(p95_ms), note },
             ]}
           />
         )}

@@ -17,9 +17,9 @@ function Preview({ items }: Schemas["BackfillPreview"]) {
           {
             title: "Status",
             className: "end",
-            cell: ({ status, is_parked }) =>
+            cell: ({ status, is_parked, is_queued }) =>
               status ? (
-                <StatusBadge status={shownStatus({ status, is_parked })} />
+                <StatusBadge status={shownStatus({ status, is_parked, is_queued })} />
               ) : (
                 <Badge tone="active">Will run</Badge>
               ),

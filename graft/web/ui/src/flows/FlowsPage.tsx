@@ -16,15 +16,26 @@ import {
   Time,
   toneOf,
 } from "../components";
+import { formatCount } from "../lib/format";
 import { useQueryParam } from "../lib/search";
 import { flowUrl, runUrl } from "../lib/urls";
 import { describeRun } from "./Grid";
-import { useFlows } from "./queries";
+import { type Queue, useFlows, useQueues } from "./queries";
+import { countFinished, describePeriod, QueuedLink } from "./Queues";
 import { lacksScheduler } from "./Schedules";
 import { StartDialog } from "./StartDialog";
 import { VersionBadge } from "./Versions";
 
-const COLUMNS: Column<Schemas["FlowRow"]>[] = [
+type Row = Schemas["FlowRow"] & { queue?: Queue };
+
+/** The orders other than by name. The flow with the highest value comes first. */
+const ORDERS = new Map<string, { label: string; value: (queue: Queue) => number }>([
+  ["queued", { label: "Most queued", value: (queue) => queue.queued }],
+  ["finished", { label: "Most finished", value: countFinished }],
+  ["failed", { label: "Most failed", value: (queue) => queue.failed }],
+]);
+
+const columns = (hasCounts: boolean): (Column<Row> | false)[] => [
   {
     title: "Flow",
     className: "fill",
@@ -38,6 +49,9 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
     ),
   },
   { title: "Version", className: "wide-only", cell: (flow) => <VersionBadge deployment={flow.deployment} /> },
+  hasCounts && { title: "Queued", className: "end numeric wide-only", cell: ({ queue }) => <QueuedLink queue={queue} /> },
+  hasCounts && { title: "Finished", className: "end numeric wide-only", cell: ({ queue }) => formatCount(queue ? countFinished(queue) : 0) },
+  hasCounts && { title: "Failed", className: "end numeric wide-only", cell: ({ queue }) => queue?.failed ? <Badge tone="danger">{formatCount(queue.failed)}</Badge> : 0 },
   {
     title: "Recent runs",
     className: "wide-only",
@@ -100,6 +114,11 @@ const COLUMNS: Column<Schemas["FlowRow"]>[] = [
 
 export function FlowsPage() {
   const [search, setSearch] = useQueryParam("search", { replace: true });
+  const [sort, setSort] = useQueryParam("sort");
+  const queues = useQueues() ?? [];
+  const period = queues[0]?.period_ms ?? 0;
+  const queueOf = new Map(queues.map((queue) => [queue.flow, queue]));
+  const rank = ({ queue }: Row) => (queue && ORDERS.get(sort)?.value(queue)) ?? 0;
   const matches = (flow: Schemas["FlowRow"]) =>
     `${flow.name} ${flow.deployment?.doc ?? ""}`.toLowerCase().includes(search.toLowerCase());
   const empty = search ? (
@@ -112,13 +131,19 @@ export function FlowsPage() {
   return (
     <Page
       title="Flows"
+      subtitle={period > 0 && `Finished and failed runs are those of the ${describePeriod(period)}.`}
       actions={
+<>
+{period > 0 && <select aria-label="Sort" value={sort} onChange={(event) => setSort(event.target.value)}>
+<option value="">By name</option>
+{[...ORDERS].map(([order, { label }]) => <option key={order} value={order}>{label}</option>)}
+</select>}
         <SearchBox
           aria-label="Search flows"
           placeholder="Search flows"
           value={search}
           onChange={(event) => setSearch(event.target.value)}
-        />
+        /></>
       }
     >
       <Card flush>
@@ -126,9 +151,9 @@ export function FlowsPage() {
           {(flows) => (
             <Table
               label="Flows"
-              rows={flows.filter(matches)}
+              rows={flows.filter(matches).map((flow) => ({ ...flow, queue: queueOf.get(flow.name) })).sort((one, other) => rank(other) - rank(one))}
               rowKey={(flow) => flow.name}
-              columns={COLUMNS}
+              columns={columns(period > 0)}
               empty={empty}
             />
           )}

@@ -17,6 +17,7 @@ const LEGEND = {
   succeeded: "Succeeded",
   failed: "Failed or parked",
   running: "Running",
+  queued: "Queued",
   waiting: "Waiting",
   skipped: "Skipped or cancelled",
 };

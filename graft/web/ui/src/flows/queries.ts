@@ -3,6 +3,7 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 
 export type Flow = Schemas["FlowDetail"];
+export type Queue = Schemas["QueueView"];
 
 async function fetchFlows(cursor?: string): Promise<Schemas["FlowRow"][]> {
   const page = await unwrap(api.GET("/api/v1/flows", { params: { query: { cursor } } }));
@@ -19,4 +20,15 @@ export function useFlow(name: string) {
     queryKey: ["flow", name],
     queryFn: () => unwrap(api.GET("/api/v1/flows/{name}", { params: { path: { name } } })),
   });
+}
+
+async function fetchQueues(cursor?: string): Promise<Queue[] | null> {
+  const page = await unwrap(api.GET("/api/v1/queues", { params: { query: { cursor } } }));
+  if (!page.is_counted) return null;
+  return page.next_cursor ? [...page.items, ...((await fetchQueues(page.next_cursor)) ?? [])] : page.items;
+}
+
+/** Return the queues of the flows with unfinished or recent runs, once they have loaded. An old member has none. */
+export function useQueues({ enabled = true } = {}) {
+  return useQuery({ ...LIVE, enabled, queryKey: ["queues"], queryFn: () => fetchQueues() }).data;
 }

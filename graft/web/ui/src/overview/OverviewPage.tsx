@@ -4,6 +4,8 @@ import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, Empty, Notice, Page, Stats, Time } from "../components";
+import { useQueues } from "../flows/queries";
+import { queuedRunsUrl, QueueTable, total } from "../flows/Queues";
 import { describeSchedule, lacksScheduler, SchedulerWarning } from "../flows/Schedules";
 import { subjectOf } from "../inbox/subject";
 import { plural } from "../lib/format";
@@ -38,8 +40,13 @@ const inboxEntry = (item: Schemas["InboxItem"]): Entry => ({
   aside: <Time at={item.since} />,
 });
 
+function lateUrl(item: Schemas["LateItem"]) {
+  if (item.kind === "backlog") return queuedRunsUrl(item.name);
+  return item.run_id ? runUrl(item.run_id) : `${flowUrl(item.name)}/schedules`;
+}
+
 const lateEntry = (item: Schemas["LateItem"]): Entry => ({
-  to: item.run_id ? runUrl(item.run_id) : `${flowUrl(item.name)}/schedules`,
+  to: lateUrl(item),
   status: "late",
   title: item.run_id ?? item.schedule ?? item.name,
   detail: item.detail,
@@ -56,6 +63,7 @@ const scheduleEntry = (schedule: Schemas["ScheduleView"]): Entry => ({
 });
 
 function Summary({ overview }: { overview: Schemas["Overview"] }) {
+  const queues = useQueues()?.filter((queue) => queue.queued);
   if (!overview.recent.length && !overview.upcoming.length && !overview.broken_triggers.length)
     return (
       <Card>
@@ -87,9 +95,11 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           { label: "Broken triggers", value: overview.broken_triggers_count, tone: "danger" },
           { label: "Waiting for input", value: overview.needs_input_count, tone: "warning" },
           { label: "Running", value: overview.running_count, tone: "active" },
+          { label: "Queued", value: queues && total(queues, (queue) => queue.queued), tone: "queued" },
           { label: "Late", value: overview.late_count, tone: "warning" },
         ]}
       />
+      <QueueTable queues={queues ?? []} />
       <div className="columns">
         <Failing overview={overview} />
         <Panel
@@ -120,7 +130,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           title="Running"
           entries={overview.running.map(runEntry)}
           total={overview.running_count}
-          all="/runs?status=unfinished"
+          all="/runs?status=running"
           empty="Nothing is running."
         />
         <Panel

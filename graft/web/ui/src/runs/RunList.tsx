@@ -20,7 +20,8 @@ export const runDetails = (run: Schemas["RunRow"]) =>
   describeWaiting(run.waiting ?? "") ||
   run.paused ||
   (run.awaited_run && `run: ${run.awaited_run}`) ||
-  run.reason.replace(/^a step failed: /, "");
+  run.reason.replace(/^a step failed: /, "") ||
+  (run.is_queued ? "Waiting for a slot, pool or key" : "");
 
 export function Params({ params }: Pick<Run, "params">) {
   const entries = Object.entries(params);
