@@ -6,7 +6,7 @@ import graft
 from graft import Retry, approval, task
 from graft.pydantic_ai import GraftDurability
 
-app = graft.App("chat")
+app = graft.App("chat", retention={"age": "30d"})
 
 ORDERS = {"A17": {"item": "kettle", "cents": 3490}}
 

@@ -13,7 +13,7 @@ import graft
 from graft import Context, Retry, signal, task
 from graft.database import ahas_committed, atransact
 
-app = graft.App("shop", release=os.environ.get("GIT_SHA"))
+app = graft.App("shop", release=os.environ.get("GIT_SHA"), retention={"age": "30d"})
 clients = SimpleNamespace()  # The lifespan sets `payments`.
 logger = logging.getLogger("shop")
 

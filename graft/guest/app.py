@@ -17,6 +17,7 @@ from graft.errors import UsageError
 from graft.guest.presence import Presence
 from graft.guest.releases import default_release, source_digest
 from graft.plan.apps import app_base, check_app_name, check_release
+from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
@@ -54,13 +55,15 @@ class App:
         release: A build id, such as a commit hash. Defaults to a digest of the flows' files and Graft's version.
         max_steps: How many steps each worker runs at a time. Flow functions and waits do not count.
         drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
+        retention: Which finished runs to keep, for the flows that do not set their own: `{"age": "30d"}`,
+            `{"keep": 10_000}` or both. By default, no run is ever deleted.
 
     Raises:
         UsageError: If an argument is invalid.
 
     Example::
 
-        app = graft.App("shop", release=os.environ.get("GIT_SHA"))
+        app = graft.App("shop", release=os.environ.get("GIT_SHA"), retention={"age": "30d"})
 
 
         @app.flow
@@ -82,6 +85,7 @@ class App:
         release: str | None = None,
         max_steps: int = DEFAULT_MAX_STEPS,
         drain: float | str | timedelta = DEFAULT_DRAIN_SECONDS,
+        retention: Mapping[str, int | str | timedelta] | None = None,
     ) -> None:
         check_app_name(name)
         if release is not None:
@@ -93,6 +97,7 @@ class App:
         self.drain_seconds = parse_drain(drain)
         self.location_arguments = LocationArguments(data, server, namespace)
         self._release = release
+        self._flow_defaults = {} if retention is None else {"retention": _check_retention(retention)}
         self._flows: dict[str, FlowFunction] = {}
         self._source_digests: set[bytes] = set()
         self._directory: Path | None = None
@@ -108,7 +113,7 @@ class App:
     @property
     def flow(self) -> AppFlowDecorator:
         """The decorator that declares a flow of this app. It takes the options of `graft.flow`."""
-        return AppFlowDecorator(self._add_flow)
+        return AppFlowDecorator(self._add_flow, self._flow_defaults)
 
     def _add_flow(self, flow: FlowFunction) -> None:
         from graft.app.flows.flow_objects import base_of
@@ -266,6 +271,28 @@ class AppTest:
 
     async def __aexit__(self, *exception: object) -> None:
         await self._app.presence.end_test(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+
+
+def _check_retention(retention: object) -> dict[str, Any]:
+    """Return a copy of a valid policy. Raises UsageError, since the compiler would blame each flow for it."""
+    hint = 'write `retention={"age": "30d"}`, `retention={"keep": 10_000}`, or both keys'
+    if not isinstance(retention, Mapping) or not retention.keys() <= {"age", "keep"}:
+        raise UsageError(f"`retention` must be a dict with `age` or `keep`, not {retention!r:.80}", hint=hint)
+    keep = retention.get("keep", 1)
+    if type(keep) is not int or keep < 1:
+        raise UsageError(f"`retention`: `keep` must be a positive integer, not {keep!r:.80}", hint=hint)
+    if "age" in retention and not _is_positive_duration(age := retention["age"]):
+        raise UsageError(f"`retention`: `age` must be a positive duration with a unit, not {age!r:.80}", hint=hint)
+    return dict(retention)
+
+
+def _is_positive_duration(value: object) -> bool:
+    if isinstance(value, timedelta):
+        return 1 <= value / timedelta(milliseconds=1) <= MAX_DURATION_MS
+    try:
+        return isinstance(value, str) and duration_ms(value) > 0
+    except ValueError:
+        return False
 
 
 def parse_drain(drain: object) -> float:

@@ -220,7 +220,9 @@ class Session:
                 self._state.worker.limit_slots(slots)
             case wire.CacheResponse(_, hit) if hit is not None and stored_hashes(hit.value):
                 self._spawn(self._download_cached, message, stored_hashes(hit.value))
-            case app_wire.Lease(seconds):
+            case app_wire.Lease(seconds, warning):
+                if warning:
+                    logger.warning("%s", warning)
                 self._lease_seconds = seconds
                 if not self._is_attached:
                     self._attach()

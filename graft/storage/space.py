@@ -33,6 +33,16 @@ QUOTA_THRESHOLDS: Final = ((Level.PAUSING, 1.0), (Level.REFUSING, 0.9), (Level.W
 DISK_THRESHOLDS: Final = ((Level.PAUSING, 4 << 20), (Level.REFUSING, 16 << 20), (Level.WARNING, 64 << 20))
 """The free disk space, in bytes, at which each level starts."""
 
+EARLY_WARNING_FRACTION: Final = 0.7
+"""The fraction of its possible size from which a store is reported to the workers of apps."""
+
+
+def capacity_bytes(usage: Usage) -> int:
+    """Return the size to which a store can grow before it reaches its quota or fills its disk."""
+    if usage.free_bytes is None:
+        return usage.quota_bytes
+    return min(usage.quota_bytes, usage.used_bytes + usage.free_bytes)
+
 
 def level_of(usage: Usage) -> Level:
     return max(_quota_level(usage), disk_level(usage))

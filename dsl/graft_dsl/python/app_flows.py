@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from graft.errors import UsageError
@@ -18,10 +18,11 @@ R = TypeVar("R")
 
 
 class AppFlowDecorator:
-    """A decorator that works like `flow`, and passes each flow that it declares to `add`."""
+    """A decorator that works like `flow` with other `defaults`, and passes each flow that it declares to `add`."""
 
-    def __init__(self, add: Callable[[FlowFunction], None]) -> None:
+    def __init__(self, add: Callable[[FlowFunction], None], defaults: Mapping[str, Any]) -> None:
         self._add = add
+        self._defaults = defaults
 
     @overload
     def __call__(self, function: Callable[P, Reference], /) -> DagFlow[P]: ...
@@ -32,7 +33,7 @@ class AppFlowDecorator:
     @overload
     def __call__(self, /, **keys: Any) -> _FlowDecorator: ...
     def __call__(self, function: Any = None, /, **keys: Any) -> Any:
-        declare = flow(**keys)
+        declare = flow(**{**self._defaults, **keys})
 
         def decorate(function: Any) -> FlowFunction:
             if isinstance(function, (str, FlowFunction)):

@@ -9,7 +9,7 @@ from graft import Retry, sleep, task
 
 from .models import Issue, Subscriber
 
-app = graft.django.App("newsletter")
+app = graft.django.App("newsletter", retention={"age": "30d"})
 
 TIPS_DELAY = "3d"
 MAIL_RETRY = Retry(5, initial="1s")

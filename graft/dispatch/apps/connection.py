@@ -35,6 +35,7 @@ from graft.worker.logs.store import LogStore, StepLog
 log = logging.getLogger("graft.cluster")
 
 FUNCTION_SLOTS: Final = 128  # flow functions per worker, apart from its `max_steps`
+WARNING_INTERVAL_SECONDS: Final = 3600.0
 MIN_LEASE_HEARTBEATS: Final = 3
 
 
@@ -88,6 +89,8 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._is_alive = trio.Event()  # set by its first heartbeat
         self._is_leaving = False
         self._is_handed_over = False
+        self._warned_level = 0  # of the last warning about the store
+        self._warned_at = -math.inf
         self._has_left = False  # it has said that it started none of the unsettled attempts
         self._incarnation = self._host.incarnation
         self._silence = app_wire.Silence()
@@ -193,7 +196,20 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def _send_lease(self) -> None:
         seconds = min(self._pool.lease_seconds, app_wire.SILENCE_SECONDS)
-        self.send(app_wire.Lease(max(seconds, MIN_LEASE_HEARTBEATS * app_wire.HEARTBEAT_SECONDS)))
+        seconds = max(seconds, MIN_LEASE_HEARTBEATS * app_wire.HEARTBEAT_SECONDS)
+        self.send(app_wire.Lease(seconds, self._take_space_warning()))
+
+    def _take_space_warning(self) -> str:
+        """Return the warning about the store if it has become worse or is to be repeated, or an empty string."""
+        if (warning := self._host.space_warning()) is None:
+            return ""
+        level, text = warning
+        now = trio.current_time()
+        if level <= self._warned_level and now - self._warned_at < WARNING_INTERVAL_SECONDS:
+            return ""
+        self._warned_level = level
+        self._warned_at = now
+        return text
 
     def hand_over(self) -> None:
         """Send the worker to another member, and end the stream once its attempts have settled."""

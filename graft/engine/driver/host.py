@@ -242,6 +242,8 @@ class Host:
         self.watchers = Watchers()
         self.submitter: Submitter = _LocalSubmitter(self)
         self.admission_check: Callable[[Command], Rejected | None] = lambda command: None
+        # This returns a level and a warning for the workers of apps, while the store is filling up.
+        self.space_warning: Callable[[], tuple[int, str] | None] = lambda: None
         self.snapshots_installed = 0
         self.namespace_variables: dict[str, Mapping[str, str]] = {}  # the secrets that an operator has configured
         self.job_runner: JobRunner | None = None

@@ -28,6 +28,7 @@ REMOVAL_BATCH_SIZE: Final = 200  # runs per command
 INTERVAL_SECONDS: Final = 60.0
 GRACE_MS: Final = 10_000  # time for the caller of a run to read its result
 IDLE_FACTOR: Final = 50  # ratio of idle time to scan time
+URGENT_IDLE_FACTOR: Final = 4  # the same while the store is filling up
 SCANS_PER_FINISHED_RUN: Final = 10  # limits the cost of early passes when many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs between checkpoints
 
@@ -58,6 +59,7 @@ class Pruner(MemberObserver):
         self._host, self.default = host, KEEP_ALL
         self._finished = 0  # runs since the last pass started
         self._retained = 0  # runs that the last pass left
+        self._removal_seconds = 0.0  # the part of the last pass that was not spent on scanning
         self._progress = trio.lowlevel.ParkingLot()
         host.observers.append(self)
 
@@ -73,18 +75,37 @@ class Pruner(MemberObserver):
         clock = self._host.orchestrator.time.clock
         elected_at = clock()
         while True:
-            started_at, self._finished = trio.current_time(), 0
+            started_at = trio.current_time()
+            policies = self._policies()
+            self._finished = 0
             await self.prune(finished_by=max(elected_at, clock() - GRACE_MS))
-            with trio.move_on_after(max(INTERVAL_SECONDS, IDLE_FACTOR * (trio.current_time() - started_at))):
+            await self._wait_for_next_pass(trio.current_time() - started_at - self._removal_seconds, policies)
+
+    async def _wait_for_next_pass(self, scan_seconds: float, policies: dict[str, RunRetention]) -> None:
+        """Wait until many runs have finished, or for a time that keeps the cost of scanning small.
+
+        In a large store that can be hours, and in a full one no runs finish. So a new policy ends the wait too, and a
+        lack of space shortens it.
+        """
+        idle_since = trio.current_time()
+        while True:
+            with trio.move_on_after(INTERVAL_SECONDS):
                 while self._finished < max(REMOVAL_BATCH_SIZE, self._retained // SCANS_PER_FINISHED_RUN):
                     await self._progress.park()
+                return
+            factor = IDLE_FACTOR if self._host.space_warning() is None else URGENT_IDLE_FACTOR
+            if self._policies() != policies or trio.current_time() - idle_since >= factor * scan_seconds:
+                return
+
+    def _policies(self) -> dict[str, RunRetention]:
+        stored = self._host.engine.state.retentions
+        return {name: RunRetention(policy.keep, policy.age_ms) for name, policy in stored.items()}
 
     async def prune(self, finished_by: float = math.inf) -> None:
         """Scan all runs once, removing in batches the expired ones that had finished by the given time."""
         host = self._host
-        rules = {
-            name: RunRetention(policy.keep, policy.age_ms) for name, policy in host.engine.state.retentions.items()
-        }
+        rules = self._policies()
+        self._removal_seconds = 0.0
         if (not rules and self.default == KEEP_ALL) or host.driver.version < RemoveRuns.since_version:
             return
         now, newer, expired = host.orchestrator.time.clock(), Counter[tuple[str, bool]](), list[RunHead]()
@@ -111,8 +132,10 @@ class Pruner(MemberObserver):
         runs = [run for head in expired if head.no not in awaited and (run := self._host.view.run(head.no)) is not None]
         runs = [run for run in runs if not run.notices]
         numbers = set[int]()
+        started_at = trio.current_time()
         for batch in removal_batches(self._host.view, runs):
             numbers.update((await self._host.propose(removal_command(batch, **self._host.stamp()))).result)
+        self._removal_seconds += trio.current_time() - started_at
         removed = [head for head in expired if head.no in numbers]
         self._retained -= len(numbers)
         counts = ", ".join(f"{count} of {flow}" for flow, count in Counter(head.name for head in removed).most_common())

@@ -40,8 +40,9 @@ from graft.interfaces import Usage
 from graft.service.maintenance.blob_collector import referenced_values
 from graft.service.maintenance.retention import IDLE_FACTOR
 from graft.statuses import FINAL, STORE_FULL
+from graft.storage.batches import mebibytes
 from graft.storage.blobs import BlobDirectory
-from graft.storage.space import Level, describe, disk_level, level_of
+from graft.storage.space import EARLY_WARNING_FRACTION, Level, capacity_bytes, describe, disk_level, level_of
 
 INTERVAL_SECONDS: Final = 1.0
 MIN_BLOB_BYTES: Final = 1 << 20  # less than this in total is not worth a scan
@@ -89,6 +90,10 @@ REPORT_TTL_SECONDS: Final = 5.0  # after this, the sender is assumed to be down 
 DEBOUNCE_SECONDS: Final = 30.0  # delay before logging an improvement, since compaction makes usage flap
 RETAINED_ENTRIES: Final = 64  # log entries retained while space is low
 
+RETENTION_HINT: Final = (
+    'to delete finished runs, set or shorten `App(retention={"age": "7d"})`, or use `graft prune --older-than 7d`'
+)
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -125,6 +130,7 @@ class SpaceMonitor:
         self._polled, self._checked_at = trio.Event(), -math.inf
         self._own = self._report(self._values.usage())
         host.admission_check = self.check_admission
+        host.space_warning = self.warning_for_apps
         if rpc is not None:
             rpc.on(KIND, self._receive_report)
 
@@ -181,6 +187,18 @@ class SpaceMonitor:
                 warnings.append(self._describe(member, report) + hint)
         return tuple(warnings)
 
+    def warning_for_apps(self) -> tuple[int, str] | None:
+        """Return the cluster's level and a warning, if one is due. It comes early, since the remedy is a release."""
+        member, report = self._limiting()
+        if report.level:
+            return report.level, f"{self._describe(member, report)}; {RETENTION_HINT}"
+        usage = self.usage()
+        capacity = capacity_bytes(usage)
+        if usage.used_bytes < EARLY_WARNING_FRACTION * capacity:
+            return None
+        used = f"{mebibytes(usage.used_bytes)} of {mebibytes(capacity)} are used"
+        return Level.FREE, f"the store is filling up: {used}, and a full one rejects new runs; {RETENTION_HINT}"
+
     def _describe(self, member: str, report: SpaceReport) -> str:
         where = "the store" if self._rpc is None else f"the store of {member}"
         full = "full" if report.level == Level.PAUSING else "nearly full"
@@ -193,6 +211,9 @@ class SpaceMonitor:
         """Return an error if there is no space for `command`. The leader checks this before proposing."""
         threshold = _LIMITS.get(type(command))
         if threshold is None:
+            return None
+        if isinstance(command, RegisterPlan) and command.keeps_pools:
+            # This is a plan of an app. Its release must register, to finish the active runs and to bring retention.
             return None
         now = self._clock.monotonic()
         if now - self._checked_at >= USAGE_TTL_SECONDS:  # many runs may have started since the last poll

@@ -25,6 +25,7 @@ SWEPT_ROWS: Final = 1000  # per command
 SWEPT_RUNS: Final = 512  # per round; fewer than finish meanwhile would leave a growing backlog
 ROUND_ROWS: Final = 16_000  # shared by the runs of a round
 EXPIRY_INTERVAL_SECONDS: Final = 3600.0  # between scans for expired cache entries
+SCANNED_LOGS_PER_REMOVAL: Final = 10  # on average, however many runs are retained
 CHECKPOINT_INTERVAL: Final = 200  # runs or logs between checkpoints
 
 
@@ -37,11 +38,13 @@ class Sweeper(MemberObserver):
         self._cleanup_needed = trio.Event()
         self._swept = trio.Event()
         self._candidate_plans: set[str] | None = None  # plans of removed runs; None if not all are known
+        self._removals_until_scan = 0  # for logs that have no run
         host.observers.append(self)
 
     def run_removed(self, run_id: str, plans: Sequence[str] = ()) -> None:
         """Move the logs aside immediately, since a new run may reuse the id."""
         self._logs.set_aside(run_id)
+        self._removals_until_scan -= 1
         self._cleanup_needed.set()
         self.plans_released(plans)
 
@@ -51,6 +54,7 @@ class Sweeper(MemberObserver):
         self._sweep_needed.set()
 
     def state_replaced(self) -> None:
+        self._removals_until_scan = 0
         self._cleanup_needed.set()
 
     # Every member
@@ -59,13 +63,16 @@ class Sweeper(MemberObserver):
         """Delete the logs of removed runs until cancelled. Start this only once the state is up to date."""
         while True:
             self._cleanup_needed = trio.Event()
-            await self._move_orphan_logs()
+            if self._removals_until_scan <= 0:
+                await self._move_orphan_logs()
             await trio.to_thread.run_sync(self._logs.clear_aside)
             await self._cleanup_needed.wait()
 
     async def _move_orphan_logs(self) -> None:
         """Move aside logs that have no run. This is safe because a run is always created before its logs."""
-        for number, run_id in enumerate(await trio.to_thread.run_sync(self._logs.run_ids)):
+        run_ids = await trio.to_thread.run_sync(self._logs.run_ids)
+        self._removals_until_scan = len(run_ids) // SCANNED_LOGS_PER_REMOVAL
+        for number, run_id in enumerate(run_ids):
             if number % CHECKPOINT_INTERVAL == 0:
                 await trio.lowlevel.checkpoint()
             if self._host.view.run_no(run_id) is None:

@@ -49,6 +49,7 @@ class Lease(wire.Message, frozen=True, tag="RelativeLease"):
     """The member's heartbeat, and its first message. The worker gives up after `seconds` without any message."""
 
     seconds: float
+    warning: str = ""  # for the app's log
 
 
 class Registered(wire.Message, frozen=True):

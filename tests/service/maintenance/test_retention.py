@@ -67,6 +67,33 @@ async def test_a_batch_of_finished_runs_is_pruned_without_waiting_for_the_timer(
         await until(lambda: len(engine.run_ids()) <= 1 + 5)
 
 
+async def test_a_new_policy_ends_the_long_wait_after_a_slow_scan(tmp_path, monkeypatch):
+    monkeypatch.setattr("graft.service.maintenance.retention.INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("graft.service.maintenance.retention.IDLE_FACTOR", 1e15)
+    monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", 0)
+    async with open_embedded(tmp_path / "data") as engine:
+        for run_id in ("old", "new"):
+            await end(engine, plan(tmp_path), run_id)
+        sleeps = plan(tmp_path, step="sleep = '1h'")
+        await engine.start_run(Start(sleeps, {}, tmp_path, "live", retention=RunRetention(keep=1)))
+        await until(lambda: engine.run_ids() == ["live", "new"])
+        await engine.cancel("live")
+
+
+async def test_a_removal_does_not_list_the_logs_of_all_runs(tmp_path, monkeypatch):
+    calls = []
+    monkeypatch.setattr(LogStore, "run_ids", lambda logs: calls.append("list") or [f"kept{n}" for n in range(100)])
+    monkeypatch.setattr(LogStore, "clear_aside", lambda logs: calls.append("clear"))
+    async with open_embedded(tmp_path / "data") as engine:
+        await until(lambda: "clear" in calls)
+        for run_id in ("old", "new"):
+            await end(engine, plan(tmp_path), run_id, RunRetention(keep=1))
+        calls.clear()
+        await Pruner(engine.host).prune()
+        await until(lambda: "clear" in calls)
+    assert "list" not in calls
+
+
 async def test_concurrent_callers_read_their_results_before_the_runs_expire(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,7 +2,7 @@
 
 import graft
 
-app = graft.App("NAME")
+app = graft.App("NAME", retention={"age": "30d"})  # Finished runs are deleted after 30 days.
 
 
 @graft.task(retry=graft.Retry(3), timeout="10s")
