@@ -19,12 +19,13 @@ from graft.api.bundles import absolute_base, bundle_base, reads_files, split_bas
 from graft.api.deployments import Deploy
 from graft.api.operations import Request, Resume, Signal
 from graft.api.protocol import RunReader, Service
-from graft.api.starts import Message, Start
+from graft.api.starts import Message, Start, with_queueing
 from graft.api.validation import validate_alias
 from graft.errors import ErrorCode, RunConflict, UnknownRun
 from graft.plan import Plan
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
 from graft.plan.peers import ALIAS_PREFIX
+from graft.plan.queueing import DEFAULT_QUEUEING, Queueing
 from graft.statuses import INTERRUPTED
 from graft.usercode.environments.flow_base import with_flow_file
 
@@ -97,6 +98,7 @@ async def submit_with_start(
     flow: str,
     params: Mapping[str, Any],
     *,
+    queueing: Queueing = DEFAULT_QUEUEING,
     wait_seconds: float = math.inf,
     on_wait: Callable[[str], None] = lambda run_id: None,
 ) -> str:
@@ -111,7 +113,7 @@ async def submit_with_start(
     operation = evolve(operation, id=operation.id or secrets.token_hex(8))
     message = Message(operation.name, operation.data, operation.id, isinstance(operation, Request))
     if operation.run_id.startswith(ALIAS_PREFIX):
-        start = await deployed_start(service, flow, params)
+        start = with_queueing(await deployed_start(service, flow, params), queueing)
         alias = validate_alias(operation.run_id.removeprefix(ALIAS_PREFIX))
         start = evolve(start, alias=alias, message=message, wait_seconds=wait_seconds)
         run_id = await _start_by_alias(service, start, on_wait)
@@ -119,7 +121,7 @@ async def submit_with_start(
             await service.submit(evolve(operation, run_id=run_id))  # This is a duplicate, for the reason below.
         return run_id
 
-    start = await deployed_start(service, flow, params, operation.run_id)
+    start = with_queueing(await deployed_start(service, flow, params, operation.run_id), queueing)
     try:
         await service.summary(operation.run_id)
     except UnknownRun:

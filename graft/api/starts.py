@@ -7,10 +7,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from graft.plan import Plan
 from graft.plan.deployment import RunRetention
+from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32, which avoids look-alike characters
 
@@ -55,6 +56,9 @@ class Start:
             `run_id` is then only the id for a run that may be created, and must be a generated one.
         wait_seconds: How long to wait for the run with the alias to finish, if it has closed the signal in `message`.
             After that, the start raises RunConflict with the code `signal_closed`.
+        priority: From -100 to 100. Runs with a higher one get free slots first.
+        tenant: A name such as a customer's. The runs of a flow take turns by it.
+        delay: Keep the run queued for this duration, or until this time.
     """
 
     plan: Plan
@@ -70,6 +74,19 @@ class Start:
     message: Message | None = None
     alias: str = ""
     wait_seconds: float = math.inf
+    priority: int | None = None
+    tenant: Tenant | None = None
+    delay: Delay | None = None
+
+
+def queueing_of(start: Start) -> Queueing:
+    """Return the validated `priority`, `tenant` and `delay` of a start. Raises UsageError."""
+    return parse_queueing(start.priority, start.tenant, start.delay)
+
+
+def with_queueing(start: Start, queueing: Queueing) -> Start:
+    """Return a start with the given `priority`, `tenant` and `delay`."""
+    return evolve(start, priority=queueing.priority, tenant=queueing.tenant, delay=queueing.delay)
 
 
 def new_run_id(name: str, wall_ms: int, entropy: int) -> str:

@@ -68,6 +68,8 @@ class PeerCall(NamedTuple):
     returns: Any = Any
     # See `graft.arun`.
     cancel_with_parent: bool | None = None
+    # The fields of `Queueing` that a start sets. Like the options of a task, a replay does not compare them.
+    queueing: tuple[tuple[str, int | str], ...] = ()
 
     def identity(self) -> str:
         """Return its part of `StepSpec.identity`. Only a start depends on the flow, and only on its name."""

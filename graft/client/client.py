@@ -95,6 +95,7 @@ from graft.errors import AbsentValue, GraftError, UnknownRun, UsageError, too_ol
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.plan import Plan, encode
 from graft.plan.deployment import TIMESTAMPED_SINCE, DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
+from graft.plan.queueing import Delay, Tenant
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
 from graft.transport.limits import Limits
@@ -267,6 +268,9 @@ class Client:
         retention: RunRetention | None = None,
         message: Message | None = None,
         alias: str = "",
+        priority: int | None = None,
+        tenant: Tenant | None = None,
+        delay: Delay | None = None,
     ) -> str:
         """Start a run, and return its id once the start is durable.
 
@@ -285,6 +289,9 @@ class Client:
             message: A signal or a request for the run. A new run gets it atomically with its start.
             alias: A name that successive runs share, instead of `run_id`. If an unfinished run has it, that run gets
                 the message and its id is returned. If it has closed the signal, this waits to start the next run.
+            priority: From -100 to 100. Runs with a higher one get free slots first.
+            tenant: A name such as a customer's. The runs of a flow take turns by it.
+            delay: Keep the run queued for this duration, or until this time.
 
         Raises:
             InvalidParams: If `params` does not match the flow's declarations.
@@ -296,6 +303,7 @@ class Client:
         if bundle is not None:
             base = (await self.send_bundle(plan, bundle)).base
         start = Start(plan, params or {}, base, run_id, given or {}, excluded, schedule, moment, no_cache, retention)
+        start = evolve(start, priority=priority, tenant=tenant, delay=delay)
         return await self.start_run(evolve(start, message=message, alias=alias))
 
     async def start_flow(
@@ -306,6 +314,9 @@ class Client:
         run_id: str | None = None,
         message: Message | None = None,
         alias: str = "",
+        priority: int | None = None,
+        tenant: Tenant | None = None,
+        delay: Delay | None = None,
     ) -> str:
         """Start the current version of a deployed flow. Otherwise like `start`.
 
@@ -315,6 +326,7 @@ class Client:
         if alias:
             validate_alias(alias, run_id)
         start = await deployed_start(self, name, params or {}, run_id)
+        start = evolve(start, priority=priority, tenant=tenant, delay=delay)
         return await self.start_run(evolve(start, message=message, alias=alias))
 
     async def start_run(self, start: Start) -> str:

@@ -22,7 +22,7 @@ from attrs import define, field, frozen
 from graft.api.channels import acquire, put, take
 from graft.api.interaction import WAIT_SECONDS
 from graft.api.spilled_values import is_oversized
-from graft.api.starts import Message, Start, new_run_id
+from graft.api.starts import Message, Start, new_run_id, queueing_of
 from graft.client.bundles import upload_start
 from graft.client.calls import ClientCalls
 from graft.client.link import is_transient
@@ -34,6 +34,7 @@ from graft.plan.calls import ASYNC_FLOWS_SINCE
 from graft.plan.codec import hash_of_encoded
 from graft.plan.deployment import RunRetention
 from graft.plan.peers import PEERS_SINCE
+from graft.plan.queueing import QUEUEING_SINCE
 from graft.transport.channel import Channel
 from graft.transport.compatibility import start_error
 from graft.transport.framing import frame
@@ -231,6 +232,7 @@ class StartRequests:
             retention=retention_message(start.retention),
             message=None if start.message is None else _start_message(start.message),
             alias=start.alias,
+            **queueing_of(start)._asdict(),
         )
 
     async def start(self, calls: ClientCalls, start: Start) -> str:
@@ -272,12 +274,14 @@ class StartRequests:
         return run_id
 
     async def _check_version(self, calls: ClientCalls, start: Start) -> None:
-        """Raise Rejected if an older member would ignore the message or the alias, or not know an app's base."""
+        """Raise Rejected if an older member would ignore a part of the start, or not know an app's base."""
         since = 0 if start.message is None else ASYNC_FLOWS_SINCE
         if split_app_base(str(start.base)) is not None:
             since = APPS_SINCE
         if start.alias:
             since = PEERS_SINCE
+        if any(queueing_of(start)):
+            since = QUEUEING_SINCE
         if self._version < since:
             self._version = (await calls("Cluster", "Status", pb.StatusRequest())).cluster_version
         if self._version < since:

@@ -304,6 +304,7 @@ class PeerAction(Action):
     retention: tuple[int, int] | None = None
     signal: str = ""  # the signal of its own run that it closes
     cancel_with_parent: bool | None = None  # see `graft.arun`
+    has_queueing: bool = False  # its arguments include fields of `Queueing`, which an older leader would ignore
 
     @property
     def starts(self) -> bool:

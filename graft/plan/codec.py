@@ -61,7 +61,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     RunAction: {"shell": 1, "skip_on": 1},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
-    PeerAction: {"cancel_with_parent": 14},
+    PeerAction: {"cancel_with_parent": 14, "has_queueing": 14},
     Plan: {"hooks": 4, "executor": 11, "namespace": 11, "hosts": 12, "hold_alias": 14},
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""

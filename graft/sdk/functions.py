@@ -18,6 +18,7 @@ from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
 from graft.app.location import Location, LocationArguments
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
+from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
 from graft.sdk.apps import (
     apps_at,
@@ -51,14 +52,17 @@ Params = Mapping[str, Any] | None
 R = TypeVar("R")
 
 
-class _Placement(TypedDict, total=False):
+class _StartOptions(TypedDict, total=False):
+    priority: int | None
+    tenant: Tenant | None
+    delay: Delay | None
     data: Data
     server: Server
     executor: str | None
     namespace: str | None
 
 
-class _Options(_Placement, total=False):
+class _Options(_StartOptions, total=False):
     id: str | None
     alias: str | None
 
@@ -77,6 +81,9 @@ def run(
     *,
     id: str | None = None,
     alias: str | None = None,
+    priority: int | None = None,
+    tenant: Tenant | None = None,
+    delay: Delay | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
@@ -94,6 +101,10 @@ def run(
         id: The id of the run. Repeating it resumes that run, or returns its result if it has finished.
         alias: A name that successive runs share, instead of `id`. If the newest run with it is unfinished, that run is
             used, and resumed if it was interrupted. Otherwise a run with a generated id is started.
+        priority: From -100 to 100. Runs with a higher one get free slots first. Defaults to 0, or in a flow to that
+            of its run. Like `tenant` and `delay`, it does not change a run that exists already.
+        tenant: A name such as a customer's. The runs of a flow take turns by it. In a flow, it defaults to its run's.
+        delay: Keep the run queued for a duration (seconds, `"15m"` or a `timedelta`), or until an aware `datetime`.
         data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
         server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
         executor: Where to run all functions and commands, as in `graft run --executor`. Defaults to `GRAFT_EXECUTOR`.
@@ -111,9 +122,9 @@ def run(
 
         report = graft.run(nightly, {"day": date(2026, 3, 2)}, id="nightly-2026-03-02")
     """
-    return complete(
-        _run(BLOCKING, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor)
-    )
+    given = LocationArguments(data, server, namespace)
+    queueing = parse_queueing(priority, tenant, delay)
+    return complete(_run(BLOCKING, flow, params, run_name(id, alias), given, executor, queueing))
 
 
 @overload
@@ -127,6 +138,9 @@ async def arun(
     *,
     id: str | None = None,
     alias: str | None = None,
+    priority: int | None = None,
+    tenant: Tenant | None = None,
+    delay: Delay | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
@@ -141,9 +155,9 @@ async def arun(
     if cancel_with_parent is not None:
         hint = "use `graft.astart`, and cancel the run through its handle"
         raise UsageError("only an async flow can pass `cancel_with_parent`", hint=hint)
-    return await _run(
-        EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
-    )
+    given = LocationArguments(data, server, namespace)
+    queueing = parse_queueing(priority, tenant, delay)
+    return await _run(EVENT_LOOP, flow, params, run_name(id, alias), given, executor, queueing)
 
 
 @overload
@@ -156,17 +170,18 @@ def start(
     *,
     id: str | None = None,
     alias: str | None = None,
+    priority: int | None = None,
+    tenant: Tenant | None = None,
+    delay: Delay | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
 ) -> Run:
     """Start or resume a run like `run`, but return a handle as soon as the start is durable."""
-    return Run(
-        complete(
-            _start(BLOCKING, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor)
-        )
-    )
+    given = LocationArguments(data, server, namespace)
+    queueing = parse_queueing(priority, tenant, delay)
+    return Run(complete(_start(BLOCKING, flow, params, run_name(id, alias), given, executor, queueing)))
 
 
 @overload
@@ -180,15 +195,18 @@ async def astart(
     *,
     id: str | None = None,
     alias: str | None = None,
+    priority: int | None = None,
+    tenant: Tenant | None = None,
+    delay: Delay | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
     namespace: str | None = None,
 ) -> AsyncRun:
     """Start or resume a run like `start`, under asyncio or Trio, or in an async flow."""
-    return await _start(
-        EVENT_LOOP, flow, params, run_name(id, alias), LocationArguments(data, server, namespace), executor
-    )
+    given = LocationArguments(data, server, namespace)
+    queueing = parse_queueing(priority, tenant, delay)
+    return await _start(EVENT_LOOP, flow, params, run_name(id, alias), given, executor, queueing)
 
 
 def signal_with_start(
@@ -201,7 +219,7 @@ def signal_with_start(
     alias: str | None = None,
     params: Params = None,
     signal_id: str | None = None,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> Run:
     """Send a signal to the run with `id` or `alias`, and start that run in the same commit if there is none.
 
@@ -214,7 +232,7 @@ def signal_with_start(
             else to a new one. If that run has closed the signal, this waits until it finishes or restarts.
         params: Values for the flow's params.
         signal_id: An idempotency key for the signal. With `alias`, it covers all runs that have had the alias.
-        **options: `data`, `server`, `executor` and `namespace`, as for `start`.
+        **options: `priority`, `tenant`, `delay`, `data`, `server`, `executor` and `namespace`, as for `start`.
 
     Raises:
         RunConflict: If the run belongs to another flow or has different params. With `id`, also if it has finished or
@@ -235,7 +253,7 @@ async def asignal_with_start(
     alias: str | None = None,
     params: Params = None,
     signal_id: str | None = None,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> AsyncRun:
     """Send a signal like `signal_with_start`, under asyncio or Trio, or in an async flow."""
     message = message_of(name, payload, signal_id, is_request=False)
@@ -255,7 +273,7 @@ def request_with_start(
     request_id: str | None = None,
     timeout: float | None = None,
     returns: type[R],
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> R: ...
 @overload
 def request_with_start(
@@ -270,7 +288,7 @@ def request_with_start(
     request_id: str | None = None,
     timeout: float | None = None,
     returns: Any = Any,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> Any: ...
 def request_with_start(
     flow: Flow,
@@ -284,7 +302,7 @@ def request_with_start(
     request_id: str | None = None,
     timeout: float | None = None,
     returns: Any = Any,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> Any:
     """Send a request like `Run.request`, to a run that is found or started as by `signal_with_start`.
 
@@ -311,7 +329,7 @@ async def arequest_with_start(
     request_id: str | None = None,
     timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: type[R],
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> R: ...
 @overload
 async def arequest_with_start(
@@ -326,7 +344,7 @@ async def arequest_with_start(
     request_id: str | None = None,
     timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: Any = Any,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> Any: ...
 @step_in_flows
 async def arequest_with_start(
@@ -341,7 +359,7 @@ async def arequest_with_start(
     request_id: str | None = None,
     timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: Any = Any,
-    **options: Unpack[_Placement],
+    **options: Unpack[_StartOptions],
 ) -> Any:
     """Send a request like `request_with_start`, under asyncio or Trio, or in an async flow."""
     message = message_of(name, payload, request_id, is_request=True)
@@ -445,6 +463,7 @@ async def _prepare(
     name: RunName,
     given: LocationArguments,
     executor: str | None,
+    queueing: Queueing,
     message: Message | None = None,
     *,
     is_awaited: bool = False,
@@ -482,10 +501,10 @@ async def _prepare(
                 # The service compares only these with an existing run, and adds the defaults.
                 values = {param: value for param, value in values.items() if param in (params or ())}
             if name.alias:
-                start = AliasStart(name.alias, run_id, values, uploads, message)
+                start = AliasStart(name.alias, run_id, values, uploads, message, queueing)
                 handle.id = await _start_by_alias(waiter, location, program, start)
             else:
-                arguments = program, values, run_id, uploads, sent.json_forms, is_new, message
+                arguments = program, values, run_id, uploads, sent.json_forms, is_new, message, queueing
                 await call(waiter, location, "start", *arguments)
 
     return handle, submit
@@ -512,12 +531,18 @@ async def _exists(waiter: Waiter, location: Location, run_id: str) -> bool:
 
 
 async def _start(
-    waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
+    waiter: Waiter,
+    flow: Flow,
+    params: Params,
+    name: RunName,
+    given: LocationArguments,
+    executor: str | None,
+    queueing: Queueing,
 ) -> AsyncRun:
     if simulations and is_simulated(location := locate(_resolve_name(flow, given), given)):
         check_caller()
-        return AsyncRun(start_simulated(flow, params or {}, name, given), location, None, waiter)
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor)
+        return AsyncRun(start_simulated(flow, params or {}, name, given, queueing), location, None, waiter)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing)
     await submit()
     return handle
 
@@ -529,6 +554,9 @@ async def _deliver(
     name: RunName,
     message: Message,
     *,
+    priority: int | None = None,
+    tenant: Tenant | None = None,
+    delay: Delay | None = None,
     data: Data = None,
     server: Server = None,
     executor: str | None = None,
@@ -537,7 +565,8 @@ async def _deliver(
     if name.is_generated:
         raise TypeError("pass the `id` or the `alias` of the run")
     given = LocationArguments(data, server, namespace)
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor, message)
+    queueing = parse_queueing(priority, tenant, delay)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing, message)
     if message.is_request or name.alias:  # A signal to an alias may have to wait for the end of a run.
         handle._check_may_wait()
     await submit()
@@ -552,16 +581,22 @@ async def _request(
     message: Message,
     seconds: float | None,
     returns: Any,
-    options: _Placement,
+    options: _StartOptions,
 ) -> Any:
     handle = await _deliver(waiter, flow, params, name, message, **options)
     return handle._convert_reply(await handle._call("reply", handle.id, message.id, seconds), message.name, returns)
 
 
 async def _run(
-    waiter: Waiter, flow: Flow, params: Params, name: RunName, given: LocationArguments, executor: str | None
+    waiter: Waiter,
+    flow: Flow,
+    params: Params,
+    name: RunName,
+    given: LocationArguments,
+    executor: str | None,
+    queueing: Queueing,
 ) -> Any:
-    handle, submit = await _prepare(waiter, flow, params, name, given, executor, is_awaited=True)
+    handle, submit = await _prepare(waiter, flow, params, name, given, executor, queueing, is_awaited=True)
     handle._check_may_wait()
     location = handle._location
     try:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from graft.api.starts import Message
     from graft.plan import Plan
     from graft.plan.deployment import RunRetention
+    from graft.plan.queueing import Queueing
     from graft.sdk.exceptions import RunFailed
 
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
@@ -82,6 +83,7 @@ class AliasStart:
     params: dict[str, Any]
     uploads: Path
     message: Message | None
+    queueing: Queueing
 
 
 @frozen

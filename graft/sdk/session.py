@@ -26,7 +26,7 @@ from graft.api.run_monitor import MAX_WATCHES, RunMonitor
 from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
-from graft.api.starts import Message, Start
+from graft.api.starts import Message, Start, with_queueing
 from graft.app.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
 from graft.app.data_directory import find_step
 from graft.app.flows.bundles import prepare_base
@@ -43,6 +43,7 @@ from graft.plan.apps import split_app_base
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint, is_async
 from graft.plan.migration import align_plan, align_validators, compare_plans
 from graft.plan.placement import with_executor
+from graft.plan.queueing import DEFAULT_QUEUEING, Queueing
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import has_tags
 from graft.plan.validators import has_validators, validated_params, without_validators
@@ -274,6 +275,7 @@ class Session:
         forms: dict[str, Any],
         is_new: bool,
         message: Message | None = None,
+        queueing: Queueing = DEFAULT_QUEUEING,
     ) -> None:
         """Start or resume a run. `uploads` has the payloads of its params, and `forms` is `Submission.json_forms`."""
         self._starting[run_id] += 1
@@ -286,7 +288,7 @@ class Session:
                     await self._service.send_values(uploads)
                 if program.is_app:
                     await self._warn_about_unknown_app(reply, program)
-                    return await self._start_for_app(program, params, run_id, message)
+                    return await self._start_for_app(program, params, run_id, message, queueing)
                 if program.schedules:
                     await self._warn_about_schedules(reply, program)
                 existing = None
@@ -294,7 +296,7 @@ class Session:
                     existing = await self._find_run(run_id)
                 if existing is None:
                     try:
-                        return await self._start_new(reply, program, params, run_id, message)
+                        return await self._start_new(reply, program, params, run_id, message, queueing)
                     except RunConflict:
                         # Another version of the flow may have started the run just now.
                         if message is None or (existing := await self._find_run(run_id)) is None:  # noqa: ASYNC120
@@ -339,6 +341,7 @@ class Session:
                 alias=start.alias,
                 wait_seconds=0,
             )
+            request = with_queueing(request, start.queueing)
             try:
                 return await self._join_or_create(request, is_app=program.is_app)
             except RunConflict as error:
@@ -357,13 +360,12 @@ class Session:
         return run_id
 
     async def _start_for_app(
-        self, program: Program, params: dict[str, Any], run_id: str, message: Message | None
+        self, program: Program, params: dict[str, Any], run_id: str, message: Message | None, queueing: Queueing
     ) -> None:
         """Start a run that no process has to stay for or resume. The service compares it with an existing one."""
+        start = Start(program.plan, params, program.base, run_id, retention=program.retention, message=message)
         try:
-            await self._service.start_run(
-                Start(program.plan, params, program.base, run_id, retention=program.retention, message=message)
-            )
+            await self._service.start_run(with_queueing(start, queueing))
         except RunConflict as error:
             if "run_id" in error.fields:  # Its hint is for the command line.
                 raise _conflict(run_id, "a different flow or different params") from None
@@ -375,12 +377,17 @@ class Session:
         return None
 
     async def _start_new(
-        self, reply: Reply, program: Program, params: dict[str, Any], run_id: str, message: Message | None
+        self,
+        reply: Reply,
+        program: Program,
+        params: dict[str, Any],
+        run_id: str,
+        message: Message | None,
+        queueing: Queueing,
     ) -> None:
         base = await self._prepare_start(reply, program, params)
-        await self._service.start_run(
-            Start(program.plan, params, base, run_id, retention=program.retention, message=message)
-        )
+        start = Start(program.plan, params, base, run_id, retention=program.retention, message=message)
+        await self._service.start_run(with_queueing(start, queueing))
         self._track(run_id)
 
     async def _prepare_start(self, reply: Reply, program: Program, params: dict[str, Any]) -> Path:

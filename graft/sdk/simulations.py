@@ -15,14 +15,15 @@ from typing import Any, Final, NoReturn
 
 from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
+from graft.plan.queueing import Queueing
 from graft.sdk.arguments import RunName
 from graft.sim.active import simulations
 from graft_dsl.python.steps import FlowFunction
 
 _OPERATION: Final = "makes a call that would reach real runs"
 _HINT: Final = (
-    "in a simulation, a task of an async flow can only call `graft.start` or `astart` with a flow object, params and "
-    "an `id`; make other calls in the flow's function, or mock the task"
+    "in a simulation, a task of an async flow can only call `graft.start` or `astart` with a flow object, params, "
+    "`id`, `priority`, `tenant` and `delay`; make other calls in the flow's function, or mock the task"
 )
 
 
@@ -37,7 +38,9 @@ def check_not_simulated(location: Location) -> None:
         _refuse()
 
 
-def start_simulated(flow: object, params: Mapping[str, Any], name: RunName, given: LocationArguments) -> str:
+def start_simulated(
+    flow: object, params: Mapping[str, Any], name: RunName, given: LocationArguments, queueing: Queueing
+) -> str:
     """Start a run in the simulation, and return its id. Raises the errors of a real start."""
     from graft.api.validation import validate_params, validate_run_id
     from graft.async_flows.peers.started_flows import compile_started_flow
@@ -62,7 +65,7 @@ def start_simulated(flow: object, params: Mapping[str, Any], name: RunName, give
     values = validate_params(plan, converted.forms | values)
     if (call := current_call()) is not None:
         call.before(f"starts a run of `{plan.name}`")  # This is a crash point.
-    return simulation.start(plan, values, params, run_id)
+    return simulation.start(plan, values, params, run_id, queueing)
 
 
 def _refuse() -> NoReturn:

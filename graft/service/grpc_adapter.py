@@ -29,7 +29,7 @@ from graft.api.run_query import RunQuery
 from graft.api.runs import RunView, StepResult
 from graft.api.spilled_values import limit_to_response, load_run, load_step
 from graft.api.starts import Message as StartMessage
-from graft.api.starts import Start
+from graft.api.starts import Start, with_queueing
 from graft.api.validation import decode_params, read_json
 from graft.api.wire import encode_value, pack, unpack
 from graft.errors import ErrorCode, GraftError, Rejected, UsageError
@@ -37,6 +37,7 @@ from graft.ids import short_hash
 from graft.plan import Plan, plan_hash
 from graft.plan.codec import encode_for_client, hash_of_encoded
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
+from graft.plan.queueing import Queueing
 from graft.plan.validators import has_validators
 from graft.security.grants import roles_in
 from graft.service.local import LocalService
@@ -187,6 +188,7 @@ class _StartHandlers:
             alias=request.alias,
             wait_seconds=min(MAX_WAIT_SECONDS, max(0.0, request.wait_seconds)),
         )
+        start = with_queueing(start, Queueing(request.priority, request.tenant, request.delay_ms, request.due_wall))
         return await service.start_run(start, None if has_validators(start.plan) else request.plan_hash or None)
 
     async def start_in_stream(self, service: LocalService, request: pb.StartRequest) -> pb.StartReply:

@@ -18,7 +18,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import absolute_base
-from graft.api.starts import Message, Start, new_run_id
+from graft.api.starts import Message, Start, new_run_id, queueing_of
 from graft.engine.commands import AppendAudit, FirstSignal, StartRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.answers import encode_message, request_id, signal_name
@@ -41,6 +41,7 @@ from graft.plan.calls import is_function
 from graft.plan.corrections import without_corrections
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.placement import external_executors
+from graft.plan.queueing import QUEUEING_SINCE
 from graft.plan.validators import has_validators, without_validators
 from graft.service.answers import check_size, has_answer
 from graft.service.app_starts import current_version, on_current_release
@@ -73,6 +74,8 @@ class StartOperations:
     async def start(self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]) -> str:
         """Start a run, or find the one that makes this unnecessary, and return its id. See `Runs.start_run`."""
         self._check_app_start(start)
+        if any(queueing_of(start)) and self._host.driver.version < QUEUEING_SINCE:
+            raise too_old(self._host.driver.version, QUEUEING_SINCE)
         if hash is None:
             hash = self._plans.hash_of(start.plan)
         own_plan = start.plan
@@ -162,6 +165,7 @@ class StartOperations:
             (host.driver.leader or "")
             if host.driver.version >= StartRun.field_versions["leader"] and not host.driver.is_alone
             else "",
+            **queueing_of(start)._asdict(),
             **host.stamp(),
         )
 

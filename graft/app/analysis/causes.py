@@ -28,6 +28,7 @@ from graft.statuses import (
     CANCELLED_BY_FLOW,
     CHECK_DELAYED,
     DEADLINE,
+    DELAYED,
     FINAL,
     FINALLY_TIMEOUT,
     HOST_WAIT,
@@ -161,7 +162,7 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
     if tree.view.status == "queued" and not tree.view.paused:
-        yield Cause("key", f"the run {tree.view.reason}")
+        yield Cause("timer" if tree.view.reason.startswith(DELAYED) else "key", f"the run {tree.view.reason}")
     needs = tree.needs(step)
     for need in needs:
         if need.status not in FINAL:

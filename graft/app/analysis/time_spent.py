@@ -11,6 +11,7 @@ from graft.statuses import (
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
     DEADLINE,
+    DELAYED,
     FINAL,
     INTERRUPTED,
     LOST_MEMBER,
@@ -125,7 +126,9 @@ class TimeSpent:
                     return "between"
                 was_lost = any(LOST_MEMBER in after.reason for after in self._events[path][at + 1 : at + 2])
                 return "lost" if was_lost else "ran"
-            case "queued" if not path or event.reason.startswith(KEY_WAIT_PREFIX):  # a run queues only for its key
+            case "queued" if event.reason.startswith(DELAYED):
+                return "timer"
+            case "queued" if not path or event.reason.startswith(KEY_WAIT_PREFIX):  # Any other run waits for its key.
                 return "key"
             case "queued":
                 node = self._tree.node(self._tree.steps[path])

@@ -22,6 +22,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import check_signal_name
 from graft.plan.peers import ALIAS_PREFIX, PARAM_PREFIX
+from graft.plan.queueing import parse_queueing
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFile, FlowFunction
@@ -170,6 +171,7 @@ def _describe_start(
     operation: PeerOperation, flow: object, params: Params, address: dict[str, str], options: dict[str, Any]
 ) -> tuple[PeerCall, dict[str, Any]]:
     """Return the target and the arguments of an operation that may start a run. Raises UsageError or TypeError."""
+    queueing = _queueing_fields(options.pop("priority", None), options.pop("tenant", None), options.pop("delay", None))
     _refuse_options(options)
     started = _check_flow(flow)
     check_awaited(params)
@@ -181,7 +183,15 @@ def _describe_start(
             problem = f"the param `{name}` is a `graft.secret` or another placeholder, which only a step can read"
             raise InvalidParams(problem, hint="declare the secret in the other flow, or pass on a secret param")
         arguments[f"{PARAM_PREFIX}{name}"] = value
-    return PeerCall(operation, started, _name_of(started)), arguments
+    return PeerCall(operation, started, _name_of(started), queueing=queueing), arguments
+
+
+def _queueing_fields(priority: object, tenant: object, delay: object) -> tuple[tuple[str, int | str], ...]:
+    """Return the fields of `Queueing` for the options that are given. Raises UsageError."""
+    given = {"priority": priority, "tenant": tenant, "delay_ms": delay, "due_wall": delay}
+    check_awaited(given)
+    fields = parse_queueing(priority, tenant, delay)._asdict()
+    return tuple((name, value) for name, value in fields.items() if given[name] is not None)
 
 
 def _refuse_options(options: dict[str, Any]) -> None:

@@ -10,6 +10,7 @@ import functools
 from typing import Any, Final
 
 import msgspec
+from attrs import evolve
 
 from graft.async_flows.peers.outcomes import USAGE_ERRORS
 from graft.async_flows.pending import StepCall
@@ -54,22 +55,19 @@ def _action_of(call: StepCall, target: PeerCall, services: Services) -> tuple[Ac
 
     started = None if is_deployed(flow) else services.started_flow(flow)
     arguments = dict(call.arguments)
-    for name, value in _derived_params(call, flow, started, services).items():
+    derived = _derived_params(call, flow, started, services) | dict(target.queueing)
+    for name, value in derived.items():
         arguments[DERIVED_PREFIX + name] = value
         trees[name] = ("attr", ("var", ARGUMENTS), DERIVED_PREFIX + name)
-    if started is None:
-        return PeerAction(
-            target.operation, _table(trees), flow=str(flow), cancel_with_parent=target.cancel_with_parent
-        ), arguments
     action = PeerAction(
         target.operation,
         _table(trees),
-        plan=started.encoded,
-        base=started.base,
-        retention=started.retention,
+        has_queueing=bool(target.queueing),
         cancel_with_parent=target.cancel_with_parent,
     )
-    return action, arguments
+    if started is None:
+        return evolve(action, flow=str(flow)), arguments
+    return evolve(action, plan=started.encoded, base=started.base, retention=started.retention), arguments
 
 
 def _derived_params(

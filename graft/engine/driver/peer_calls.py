@@ -47,6 +47,7 @@ from graft.plan.apps import is_same_app
 from graft.plan.calls import REQUEST_PREFIX, is_async
 from graft.plan.defaults import CHANGED
 from graft.plan.peers import EXACT_PREFIX, MAX_DESCENDANTS, MAX_MESSAGE_BYTES, PARAM_PREFIX, PeerFailure
+from graft.plan.queueing import Queueing, parse_queueing
 from graft.plan.spilled import MARK, is_spilled, with_json_forms
 from graft.plan.tags import escape_input, escape_json, exported
 from graft.plan.validators import validated_params
@@ -254,7 +255,20 @@ class _Call:
         if is_owned is None:
             is_owned = self._action.operation == "run" and not (explicit_id or alias)
         peer = Peer(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
-        return self._new(peer=peer, start=start, message=message, value=self._immediate_result(peer), seen=self._seen)
+        value = self._immediate_result(peer)
+        return self._new(
+            peer=peer, start=start, message=message, value=value, seen=self._seen, queueing=self._queueing()
+        )
+
+    def _queueing(self) -> Queueing | None:
+        """Return the options of a new run, or None if it has the defaults. A worker's values are checked again."""
+        fields = {"priority": self._caller.priority, "tenant": self._caller.tenant} | self._arguments
+        try:
+            given = msgspec.convert([fields.get(name, 0) for name in Queueing._fields], Queueing)
+        except msgspec.ValidationError as error:
+            raise UsageError(f"the start has an invalid `priority`, `tenant` or `delay`: {error}") from None
+        queueing = parse_queueing(given.priority, given.tenant, given.delay)
+        return queueing if any(queueing) else None
 
     def _flow(self) -> tuple[PlanGraph, str, bool]:
         """Return the plan and the base to start, and whether the plan is the action's own."""

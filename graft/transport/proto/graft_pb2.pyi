@@ -311,7 +311,7 @@ class BackupChunk(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., checksum: _Optional[str] = ..., size: _Optional[int] = ...) -> None: ...
 
 class StartRequest(_message.Message):
-    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "environment")
+    __slots__ = ("plan", "plan_hash", "params", "run_id", "base", "given", "excluded", "schedule", "moment", "no_cache", "retention", "message", "alias", "wait_seconds", "priority", "tenant", "delay_ms", "due_wall", "environment")
     class GivenEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -333,6 +333,10 @@ class StartRequest(_message.Message):
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     ALIAS_FIELD_NUMBER: _ClassVar[int]
     WAIT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_WALL_FIELD_NUMBER: _ClassVar[int]
     ENVIRONMENT_FIELD_NUMBER: _ClassVar[int]
     plan: bytes
     plan_hash: str
@@ -348,8 +352,12 @@ class StartRequest(_message.Message):
     message: StartMessage
     alias: str
     wait_seconds: float
+    priority: int
+    tenant: str
+    delay_ms: int
+    due_wall: int
     environment: bytes
-    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., environment: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, plan: _Optional[bytes] = ..., plan_hash: _Optional[str] = ..., params: _Optional[bytes] = ..., run_id: _Optional[str] = ..., base: _Optional[str] = ..., given: _Optional[_Mapping[str, bytes]] = ..., excluded: _Optional[_Iterable[str]] = ..., schedule: _Optional[str] = ..., moment: _Optional[int] = ..., no_cache: bool = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., message: _Optional[_Union[StartMessage, _Mapping]] = ..., alias: _Optional[str] = ..., wait_seconds: _Optional[float] = ..., priority: _Optional[int] = ..., tenant: _Optional[str] = ..., delay_ms: _Optional[int] = ..., due_wall: _Optional[int] = ..., environment: _Optional[bytes] = ...) -> None: ...
 
 class StartMessage(_message.Message):
     __slots__ = ("name", "data", "id", "is_request", "changed_fields")

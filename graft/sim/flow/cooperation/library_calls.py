@@ -19,6 +19,7 @@ from graft.engine.driver.state.repeated_starts import has_params
 from graft.engine.scheduler.admission import EXISTS
 from graft.errors import RunConflict, UsageError
 from graft.plan import Plan, encode, plan_hash
+from graft.plan.queueing import Queueing
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.cooperation.calls import CallObserver
 from graft.sim.flow.cooperation.supplied import run_key
@@ -44,7 +45,9 @@ class LibraryCalls:
         self._accepted: dict[str, tuple[str, bytes | None]] = {}  # the flow and the params, by the run's id
         self._unsent: list[tuple[Plan, StartRun]] = []
 
-    def start(self, plan: Plan, params: dict[str, Any], given: Iterable[str], run_id: str | None) -> str:
+    def start(
+        self, plan: Plan, params: dict[str, Any], given: Iterable[str], run_id: str | None, queueing: Queueing
+    ) -> str:
         """Accept a start, and return its run's id. Raises RunConflict if that run differs in the `given` params."""
         run_id = run_id or f"{plan.name}-from-task-{next(self._numbers)}"
         encoded = msgspec.json.encode(params)
@@ -53,7 +56,9 @@ class LibraryCalls:
             if name != plan.stored_name or not has_params(stored, plan, encoded, given):
                 raise RunConflict(f"run {run_id} already exists with a different flow or different params")
             return run_id
-        command = StartRun(run_id, plan_hash(plan), encoded, "/", key=run_key(plan, run_id, params))
+        command = StartRun(
+            run_id, plan_hash(plan), encoded, "/", key=run_key(plan, run_id, params), **queueing._asdict()
+        )
         self._accepted[run_id] = (plan.stored_name, encoded)
         self._unsent.append((plan, command))
         self._calls.is_active = True
