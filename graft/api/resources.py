@@ -24,6 +24,8 @@ class QueueView:
         period_ms: The period that the following counts cover, to the minute. It is 0 before cluster version 14.
         started: The runs that were started, or retried after they had finished.
         failed: The runs that failed or timed out.
+        parked: The unfinished runs that their code cannot continue.
+        unserved: The unfinished runs with a step that no worker or member can run.
     """
 
     flow: str
@@ -37,6 +39,8 @@ class QueueView:
     succeeded: int
     failed: int
     cancelled: int
+    parked: int = 0
+    unserved: int = 0
 
     @property
     def unfinished(self) -> int:

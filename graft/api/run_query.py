@@ -28,6 +28,7 @@ def comparison(name: str, operator: str, value: str | list[str]) -> Any:
     return ("compare", ("var", name), ((operator, constant),))
 
 
+IS_ACTIVE: Final = ("var", "active")
 IS_PARKED: Final = ("var", "parked")
 IS_PAUSED: Final = comparison("paused", "!=", "")  # This includes interrupted runs.
 OUTSIDE_APPS: Final = comparison("app", "==", "")
@@ -98,9 +99,11 @@ class CandidateRun:
         now: int,
         *,
         is_failing: bool = False,
+        is_active: bool = False,
     ) -> None:
         self.summary, self.now, self._read, self.read_causes = summary, now, read, read_causes
         self.is_failing = is_failing
+        self.is_active = is_active
 
     @cached_property
     def details(self) -> RunDetails:
@@ -120,6 +123,7 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "paused": ("string", "why it is paused, or ''", lambda run: run.summary.paused),
     "waiting": ("string", "the input it is waiting for, or ''", lambda run: run.summary.waiting or ""),
     "queued": ("bool", "whether it only lacks a slot, pool, key or worker", lambda run: run.summary.is_queued),
+    "active": ("bool", "whether a step is running, unless the run is paused", lambda run: run.is_active),
     "parked": ("bool", "whether its code cannot continue it", lambda run: run.summary.is_parked),
     "schedule": ("string", "the schedule that started it, or ''", lambda run: run.summary.schedule),
     "app": ("string", "the app whose workers run it, or ''", lambda run: run.summary.app),

@@ -96,7 +96,7 @@ def _check_only_apps(history: RunReader, daemon: LockOwner) -> None:
     flows = {schedule.flow for schedule in history.schedules(0) if not schedule.paused}
     flows |= {deployment.name for deployment in deployments if deployment.trigger_count}
     flows -= {deployment.name for deployment in deployments if deployment.app}
-    work = [f"the run {run.run_id}" for run in history.live_runs() if not (run.app or run.paused or run.waiting)]
+    work = [f"the run {run.run_id}" for run in history.live_runs(app="") if not (run.paused or run.waiting)]
     work += [f"the schedules or triggers of {flow}" for flow in sorted(flows)]
     if work:
         raise UsageError(

@@ -29,6 +29,7 @@ from graft.engine import (
     uncertainty,
     write_back,
 )
+from graft.engine.census import Census, Group, Topic
 from graft.engine.commands import (
     FAIR_RULES,
     ActivateVersion,
@@ -162,6 +163,7 @@ class Engine:
     def __init__(self, *, strict: bool = False, keep: bool = False) -> None:
         self.state = State(keep=keep)
         self.strict = strict
+        self._census = Census()
         self.applied = 0
         self._result: Any = None
         self._rows: Sequence[Row] = ()  # loaded for the next command to delete
@@ -536,6 +538,7 @@ class Engine:
 
     def clear(self) -> None:
         """Discard the state before loading another."""
+        self._census = Census()
         self.state, self.applied, self._rows = State(keep=self.state.keep), 0, ()
 
     def load_id(self, key: bytes, run_no: int) -> None:
@@ -618,6 +621,10 @@ class Engine:
 
     # Queries
 
+    def census(self, *topics: Topic) -> list[Group]:
+        """Return the groups of unfinished runs in memory that have any of these topics."""
+        return self._census.groups(self.state, topics)
+
     def explain(self, key: StepKey) -> str:
         """Describe what a queued step is waiting for, or return "". Has no side effects."""
         s = self.state
@@ -640,6 +647,7 @@ class Engine:
     def drain(self) -> list[Change]:
         """Return the changes that bring the store up to date."""
         s = self.state
+        self._census.update(s)
         changes = write_back.drain(s)
         if len(s.known_ids) > MAX_KNOWN_IDS:
             s.known_ids.clear()

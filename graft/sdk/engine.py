@@ -151,8 +151,8 @@ class _Engine:
         """Choose whether `with_service` waits for the remaining runs and hooks, or interrupts them."""
         if not isinstance(service, OwnerService):
             return exit_codes.SUCCEEDED
-        live = service.all_live_runs()
-        busy = (run for run in live if not (run.paused or run.app) and run.waiting is None)
+        live = service.runs_outside_apps()
+        busy = (run for run in live if not run.paused and run.waiting is None)
         active = {run.run_id for run in busy if HOOK_MARK not in run.run_id}
         active -= {run.id for run in service.departure.runs()}
         has_others = active - {stored_name(self._location.namespace, run_id) for run_id in self._runs}

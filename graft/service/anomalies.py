@@ -7,8 +7,9 @@ cover a sample of the runs.
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
@@ -21,6 +22,7 @@ from graft.engine.commands import ReportAnomalies
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.effects import Happened
 from graft.engine.records import UNASSESSED, Run, anomaly_key, digest
 from graft.errors import Rejected
 from graft.plan.hooks import ANOMALY_EVENT
@@ -46,7 +48,9 @@ class AnomalyHooks:
     """The reporter of anomalies in the runs that have an `anomaly` hook."""
 
     def __init__(self, host: Host, reader: RunReader) -> None:
-        self._host, self._reader, self._active = host, reader, _ActiveRuns(host)
+        self._host = host
+        self._reader = reader
+        self._active = _ActiveRuns(host, self._has_hook)
 
     async def run(self) -> None:
         """Report anomalies whenever this member is the leader, until cancelled."""
@@ -59,15 +63,17 @@ class AnomalyHooks:
                 if (report := await self._report(number)) is not None:
                     await self._host.propose(report)
 
-    def _due_runs(self) -> list[int]:
+    def _has_hook(self, number: int) -> bool:
         state = self._host.engine.state
-        plans = {plan for plan, graph in state.plans.items() if ANOMALY_EVENT in graph.hooks}
-        live = self._active.select(run for run in state.live_runs() if run.plan in plans) if plans else []
-        return [*live, *unassessed_runs(self._host)]
+        run = state.runs.get(number)
+        return run is not None and ANOMALY_EVENT in state.plans[run.plan].hooks
+
+    def _due_runs(self) -> list[int]:
+        return [*self._active.take(), *unassessed_runs(self._host)]
 
     async def _submit(self, number: int) -> None:
         if (report := await self._report(number)) is not None:
-            self._active.forget(number)  # so that the next poll repeats a lost report
+            self._active.add(number)  # so that the next poll repeats a lost report
             self._host.driver.propose(report, refused=lambda error: None)
 
     async def _report(self, number: int) -> ReportAnomalies | None:
@@ -89,7 +95,10 @@ class AnomalyCounter(MemberObserver):
     """An observer that calls `count` with the flow and the kind of each anomaly, once per process."""
 
     def __init__(self, host: Host, reader: RunReader, count: Callable[[str, str], None]) -> None:
-        self._host, self._reader, self._count, self._active = host, reader, count, _ActiveRuns(host)
+        self._host = host
+        self._reader = reader
+        self._count = count
+        self._active = _ActiveRuns(host, lambda number: True, MAX_BACKLOG)
         self._finished = deque[int](maxlen=MAX_BACKLOG)
         self._counted = LruCache[tuple[int, int], bool](REMEMBERED_ANOMALIES)
 
@@ -103,7 +112,7 @@ class AnomalyCounter(MemberObserver):
         await _poll(self._host, self._due_runs, self._check, METRIC_SHARE)
 
     def _due_runs(self) -> list[int]:
-        due = [*self._active.select(self._host.engine.state.live_runs()), *self._finished]
+        due = [*self._active.take(), *self._finished]
         self._finished.clear()
         return due
 
@@ -116,19 +125,36 @@ class AnomalyCounter(MemberObserver):
                     self._count(run.name, anomaly.kind)
 
 
-class _ActiveRuns:
-    """A filter for the live runs that have a running attempt, or new events since the previous poll."""
+class _ActiveRuns(MemberObserver):
+    """The wanted runs that have a running attempt, and up to `limit` with new events since the previous poll."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._digests = host, dict[int, int]()
+    def __init__(self, host: Host, is_wanted: Callable[[int], bool], limit: float = math.inf) -> None:
+        self._host = host
+        self._is_wanted = is_wanted
+        self._limit = limit
+        self._changed: set[int] | None = None  # None if it has missed events, as a follower does
+        host.observers.append(self)
 
-    def select(self, runs: Iterable[Run]) -> list[int]:
-        busy = {key[0] for attempts in self._host.engine.state.attempts.values() for key in attempts}
-        before, self._digests = self._digests, {run.no: run.events for run in runs if run.status != "queued"}
-        return [number for number, events in self._digests.items() if number in busy or before.get(number) != events]
+    def run_changed(self, batch: Happened) -> None:
+        if self._host.leads:
+            self.add(batch.run)
+        else:
+            self._changed = None
 
-    def forget(self, number: int) -> None:
-        self._digests.pop(number, None)
+    def state_replaced(self) -> None:
+        self._changed = None
+
+    def add(self, number: int) -> None:
+        if self._changed is not None and len(self._changed) < self._limit and self._is_wanted(number):
+            self._changed.add(number)
+
+    def take(self) -> list[int]:
+        """Return those that have started and are unfinished, and begin the next period."""
+        state = self._host.engine.state
+        numbers = set(filter(self._is_wanted, state.runs)) if self._changed is None else self._changed
+        self._changed = set()
+        numbers.update(key[0] for attempts in state.attempts.values() for key in attempts if self._is_wanted(key[0]))
+        return [no for no in sorted(numbers) if (run := state.unfinished_run(no)) and run.status != "queued"]
 
 
 async def _poll(

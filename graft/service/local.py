@@ -162,9 +162,9 @@ class LocalService(StateReader):
 
     # Reads
 
-    def all_live_runs(self) -> Sequence[RunSummary]:
-        """List the unfinished runs of all namespaces under their stored names, for an owner that is about to exit."""
-        return self._runs.live_runs()
+    def runs_outside_apps(self) -> Sequence[RunSummary]:
+        """List such unfinished runs of all namespaces under their stored names, for an owner that is about to exit."""
+        return self._runs.live_runs(app="")
 
     def cursor_of(self, run_id: str) -> int:
         """Return the `scan` cursor that selects the runs older than `run_id`."""

@@ -20,6 +20,7 @@ from graft.api.runs import END_CURSOR, EventView, RunView, StepProgress
 from graft.api.spilled_values import load_run
 from graft.api.starts import Message, Start
 from graft.api.validation import check_upgrade_base
+from graft.engine.backlog import rows as backlog_rows
 from graft.engine.commands import (
     AnswerWait,
     CancelRun,
@@ -51,8 +52,9 @@ from graft.engine.registries import aliases
 from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler.admission import KEY_HELD
 from graft.engine.state import State
-from graft.engine.steps import RESTART
+from graft.engine.steps import RESTART, key_of
 from graft.errors import ErrorCode, RunConflict, UsageError, too_old, unknown_step
+from graft.ids import StepKey
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
@@ -72,6 +74,7 @@ from graft.service.plan_registry import PlanRegistry
 from graft.service.queries.brief_events import brief_events
 from graft.service.queries.history import RunReader
 from graft.service.queries.run_views import index_before
+from graft.service.queries.unfinished import UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
 from graft.service.receipts import Receipts
 from graft.service.release_moves import check_move_approvals, check_move_replay, current_base
@@ -86,7 +89,7 @@ from graft.service.upgrades import (
     check_reused_results,
     plan_upgrade,
 )
-from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, STORE_FULL
+from graft.statuses import BAD, FINAL, INTERRUPTED, MANUAL, SIGNAL, STORE_FULL
 from graft.worker.logs.store import LogStore
 
 if TYPE_CHECKING:
@@ -114,6 +117,7 @@ class Runs(RunReader):
         super().__init__(host.view, host.values, host.paths, WaitInspector(host.engine, host.paths))
         self._host = host
         self.log_directory, self.blobs = host.environment.log_directory, host.environment.blobs
+        self._unfinished = UnfinishedRuns(host.view, host.engine)
         self._plans = PlanRegistry(host)
         self.blob_owners = host.blob_owners
         self.confine = self._plans.confine
@@ -183,6 +187,9 @@ class Runs(RunReader):
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         """Yield the live steps lazily and unsorted, since a wide map has many and readers need few of them."""
+        if run.shelved is not None:
+            yield from super()._steps_of(run)
+            return
         state = self._host.engine.state
         scopes = [0]
         while scopes:
@@ -192,10 +199,6 @@ class Runs(RunReader):
                 yield step
                 if step.child != NONE:
                     scopes.append(step.child)
-
-    def _inbox_candidates(self) -> Iterable[Step]:
-        state = self._host.engine.state
-        return (state.steps[key] for key in state.blocked)
 
     async def start_run(
         self,
@@ -286,7 +289,7 @@ class Runs(RunReader):
     def _only_waits(self, run: int) -> bool:
         """Check cheaply whether the run is queued, or is waiting for a user, a run or disk space with no attempt."""
         state = self._host.engine.state
-        if run in state.runs and state.runs[run].status == "queued":
+        if state.shelf.has(run) or (run in state.runs and state.runs[run].status == "queued"):
             return True
         steps = state.steps_of_run(run)
         is_held = run in state.runs and state.runs[run].paused == STORE_FULL
@@ -607,9 +610,19 @@ class Runs(RunReader):
 
     async def _send(self, run: Run, message: Message, id: str, by: str, *, follows_alias: bool) -> None:
         name = signal_name(self._values.plan(run.no).plan, message.name, message.data, is_request=message.is_request)
-        listener = self._host.engine.state.listeners.peek(run.no, name)
+        listener = self._first_listener(run, name)
         answer = self._answers.signal(run, name, message.data, listener, message.changed_fields)
         await self._answer(run, answer, id, f"sent {format_attribution(by)}", follows_alias=follows_alias)
+
+    def _first_listener(self, run: Run, signal: str) -> StepKey | None:
+        """Return the step that has waited longest for a signal."""
+        state = self._host.engine.state
+        if not state.shelf.has(run.no):
+            return state.listeners.peek(run.no, signal)
+        waits = [
+            step for step in self._view.live_steps(run.no) if step.awaits_answer and step.reason == SIGNAL + signal
+        ]
+        return key_of(min(waits, key=lambda step: step.position)) if waits else None
 
     def check_signal(self, run_id: str, path: str, data: Any) -> None:
         """Raise the error for which `answer_signal` would reject a signal without proposing it."""
@@ -741,9 +754,10 @@ class Runs(RunReader):
     def _check_is_not_awaited(self, run: Run) -> None:
         """Raise RunConflict if a step of another run has yet to read the outcome of this one."""
         state = self._host.engine.state
-        key = next(chain.from_iterable(state.peer_calls.get(run.no, {}).values()), None)
-        if key is not None:
-            waiter = unqualified(state.runs[key[0]].id)
+        resident = (key[0] for keys in state.peer_calls.get(run.no, {}).values() for key in keys)
+        shelved = map(backlog_rows.run_of, self._view.index(backlog_rows.callers(run.no)))
+        if caller := next(chain(resident, shelved), 0):
+            waiter = unqualified(self._values.run(caller).id)
             raise RunConflict(
                 f"run {run.id} cannot be removed until run {waiter} has read its outcome",
                 hint=f"continue that run with `graft resume {waiter}`, or stop it with `graft cancel {waiter}`",

@@ -46,8 +46,11 @@ class Departure:
         family = run.origin or run.no
         self._families[family] = self._families.get(family, False) or (is_addressed and not run.origin)
         if len(self._families) > self._prune_at:
-            live = self._state.runs.keys() | self._state.descendants.keys()
-            self._families = {family: value for family, value in self._families.items() if family in live}
+            self._families = {
+                family: value
+                for family, value in self._families.items()
+                if family in self._state.runs or self._state.count_descendants(family)
+            }
             self._prune_at = 2 * len(self._families) + MIN_PRUNED
 
     def runs(self) -> list[Run]:

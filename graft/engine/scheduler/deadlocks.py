@@ -34,7 +34,7 @@ def find_deadlock(s: State, waiter: Owner, max_visited: int) -> Deadlock | None:
     blocked = {waiter}
     pending = [(waiter, "")]
     for owner, later_key in pending:
-        for dependent, key in _dependents(s, owner, blocked):
+        for dependent, key in _dependents(s, owner, blocked, max_visited):
             if dependent == waiter:
                 return Deadlock(key or later_key)
             if len(blocked) >= max_visited:
@@ -45,7 +45,7 @@ def find_deadlock(s: State, waiter: Owner, max_visited: int) -> Deadlock | None:
     return None
 
 
-def _dependents(s: State, owner: Owner, blocked: Set[Owner]) -> Iterator[tuple[Owner, str]]:
+def _dependents(s: State, owner: Owner, blocked: Set[Owner], limit: int) -> Iterator[tuple[Owner, str]]:
     """Yield the runs and steps that wait for a blocked one, each with the key that it waits for, if any."""
     record = record_of(s, owner)
     if isinstance(record, Step):
@@ -58,5 +58,5 @@ def _dependents(s: State, owner: Owner, blocked: Set[Owner]) -> Iterator[tuple[O
                 yield from ((call, "") for call in calls if s.steps[call].awaits_peer)
     for key in record.keys:
         holders = s.keys.holders.get(key, {})
-        if owner in holders and holders.keys() <= blocked:
-            yield from ((waiter, key) for _, waiter in s.keys.queue.waiting(key))
+        if owner in holders and holders.keys() <= blocked and len(holders) == s.keys.held(key):
+            yield from ((waiter, key) for _, waiter in s.keys.queue.waiting(key, limit))

@@ -33,6 +33,7 @@ from graft.member.server.transports import open_relay
 from graft.security.certificate_check import check_certificate
 from graft.security.tls import ClientSecurity
 from graft.service.maintenance.blob_collector import missing_files
+from graft.service.queries.queues import count_unfinished
 from graft.storage import open_store
 
 
@@ -86,7 +87,7 @@ async def force_failover(settings: Settings, regions: Collection[str], *, is_con
             status.last_term,
             status.last,
             known_until,
-            len(state.live_runs()),
+            count_unfinished(state),
             len(state.schedules),
             len(state.triggers),
             None if storage.files else len(await missing_files(host)),

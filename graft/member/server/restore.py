@@ -41,6 +41,7 @@ from graft.security.keys.keyring import import_keyring
 from graft.service.maintenance.backup_format import MAGIC, open_backup, read_files
 from graft.service.maintenance.file_check import check_files, missing_files
 from graft.service.queries.history import FILES
+from graft.service.queries.queues import count_unfinished
 from graft.storage import open_store
 from graft.storage.blobs import BlobDirectory
 from graft.storage.directory import VOLUME_ENTRIES, Layout
@@ -69,7 +70,7 @@ class Protection:
         live, (schedules, triggers) = state.live_runs(), paused_names(state)
         paused_runs = sum(run.pause_note == MAY_BE_UNDONE for run in live)
         async_runs = sum(run.key_choice is not None for run in live)
-        return cls(len(live), paused_runs, len(schedules), len(triggers), async_runs)
+        return cls(count_unfinished(state), paused_runs, len(schedules), len(triggers), async_runs)
 
 
 @frozen

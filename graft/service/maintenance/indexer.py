@@ -39,7 +39,6 @@ class Indexer(MemberObserver):
         self._index: RunIndex | None = None
         self._covered: Coverage | None = None  # None until caught up
         self._finished, self._writing = set[int](), set[int]()  # runs to index; runs being written
-        self._live = set[int]()  # as recorded in the index
         self._observed_from = host.driver.applied  # every run that finishes after this index is observed
         host.observers.append(self)
 
@@ -67,7 +66,7 @@ class Indexer(MemberObserver):
         upper = state.meta.next_run if below is None else below
         if index is None or covered is None or upper <= covered.floor:
             return FULL_SCAN
-        extra = self._finished.union(self._writing, (run.no for run in state.live_runs()))  # must precede the lookup
+        extra = self._finished | self._writing  # must precede the lookup
         try:
             page = await trio.to_thread.run_sync(index.lookup, list(terms), upper, covered.floor)
         except IndexFailed:
@@ -110,7 +109,6 @@ class Indexer(MemberObserver):
     async def _catch_up(self, index: RunIndex) -> None:
         host, observed_from = self._host, self._observed_from
         covered = await trio.to_thread.run_sync(index.coverage)
-        self._live = await trio.to_thread.run_sync(index.live)
         if covered is None:
             next_run = host.engine.state.meta.next_run
             self._covered = Coverage(-1, next_run, next_run)
@@ -125,18 +123,15 @@ class Indexer(MemberObserver):
         host, index, covered = self._host, self._index, self._covered
         if index is None or covered is None or (host.driver.applied == covered.applied and not self._finished):
             return
-        live = {number for number, run in host.engine.state.runs.items() if run.status not in FINAL}
+        started = range(covered.next_run, host.engine.state.meta.next_run)
         covered = evolve(covered, applied=host.driver.applied, next_run=host.engine.state.meta.next_run)
         self._writing |= self._finished
         self._finished = set()
-        numbers = sorted(self._writing)
+        numbers = sorted(self._writing.union(started))
         for offset in range(0, len(numbers), BATCH):
-            entries, removed = await self._read(numbers[offset : offset + BATCH])
-            await trio.to_thread.run_sync(index.write, entries, removed)
-        await trio.to_thread.run_sync(
-            partial(index.update_coverage, covered, started=live - self._live, finished=self._live - live)
-        )
-        self._live, self._writing = live, set()
+            await self._write(index, numbers[offset : offset + BATCH])
+        await self._write(index, (), covered)
+        self._writing = set()
         if self._covered is not None:  # otherwise a snapshot arrived
             self._covered = covered
 
@@ -146,22 +141,26 @@ class Indexer(MemberObserver):
         if index is None or covered is None or covered.floor <= 1:
             return False
         heads = list(islice(host.view.heads(covered.floor), BATCH))
-        entries, _ = await self._read([head.no for head in heads if head.status in FINAL])
         covered = evolve(covered, floor=heads[-1].no if len(heads) == BATCH else 1)
-        await trio.to_thread.run_sync(index.write, entries, (), covered)
+        await self._write(index, [head.no for head in heads], covered)
         if self._covered is not None:  # as above
             self._covered = covered
         return covered.floor > 1
 
-    async def _read(self, numbers: Sequence[int]) -> tuple[list[IndexedRun], list[int]]:
-        """Return the index entries of the finished runs, and the numbers of the deleted ones."""
-        view, entries, removed = self._host.view, list[IndexedRun](), list[int]()
+    async def _write(self, index: RunIndex, numbers: Sequence[int], covered: Coverage | None = None) -> None:
+        """Record the current state of some runs in one transaction, optionally with a new coverage."""
+        view = self._host.view
+        entries: list[IndexedRun] = []
+        removed: list[int] = []
+        unfinished: list[int] = []
         for count, number in enumerate(numbers, 1):
             run = view.run(number)
             if run is None:
                 removed.append(number)
             elif run.status in FINAL:
                 entries.append(index_entry(view, run))
+            else:
+                unfinished.append(number)
             if count % CHECKPOINT_INTERVAL == 0:
                 await trio.lowlevel.checkpoint()
-        return entries, removed
+        await trio.to_thread.run_sync(index.write, entries, removed, covered, unfinished)

@@ -1,23 +1,25 @@
-"""Views of apps and their releases, computed from the engine's state in O(unfinished runs)."""
+"""Views of apps and their releases, from the counts of the census and the lanes."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 from graft.api.deployments import AppView, ReleaseView
-from graft.engine.operations.releases import awaits_release
+from graft.engine import Engine
+from graft.engine.census import ACTIVITIES, Topic
+from graft.engine.records import Lane
 from graft.engine.state import State
 from graft.namespaces import belongs_to
-from graft.plan.apps import AppRelease, release_key, release_of, slot_kind
+from graft.plan.apps import AppRelease, release_key, slot_kind
 
 
-def app_views(state: State, namespace: str | None = None) -> list[AppView]:
+def app_views(engine: Engine, namespace: str | None = None) -> list[AppView]:
     """List the apps by stored name, including those that have runs but have never had a worker."""
     by_app: dict[str, list[ReleaseView]] = {}
-    for (app, _), release in _release_views(state).items():
+    for (app, _), release in _release_views(engine).items():
         if belongs_to(namespace, app):
             by_app.setdefault(app, []).append(release)
-    return [_app_view(state, name, releases) for name, releases in sorted(by_app.items())]
+    return [_app_view(engine.state, name, releases) for name, releases in sorted(by_app.items())]
 
 
 def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
@@ -30,21 +32,34 @@ def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
     return AppView(name, tuple(releases), app.current, app.current_since, vacant_since)
 
 
-def _release_views(state: State) -> dict[AppRelease, ReleaseView]:
+def lacks_worker(state: State, lane: Lane) -> bool:
+    """Return whether a lane's runs need a slot, and neither their release nor the current one has a worker."""
+    app = state.apps.get(lane.app)
+    names = (lane.release, "" if app is None else app.current)
+    releases = (state.releases.get(release_key(lane.app, name)) for name in names)
+    return lane.kind == "slot" and not any(release is not None and release.has_workers for release in releases)
+
+
+def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
     """Describe each release that is stored or has unfinished runs."""
-    release_of_run = {run.no: own for run in state.live_runs() if (own := release_of(run.name, run.base))}
-    parked_runs: set[int] = set()
-    stranded_steps: Counter[AppRelease] = Counter()
-    for key in state.blocked:
-        step = state.steps[key]
-        if step.run not in release_of_run:
+    state = engine.state
+    live = Counter[AppRelease]()
+    parked = Counter[AppRelease]()
+    stranded_steps = Counter[AppRelease]()
+    for group in engine.census(*ACTIVITIES, Topic.AWAITS_CODE, Topic.STRANDED):
+        if group.release is None:
             continue
-        if state.is_stranded(step):
-            stranded_steps[release_of_run[step.run]] += 1
-        elif awaits_release(state, step):
-            parked_runs.add(step.run)
-    live = Counter(release_of_run.values())
-    parked = Counter(release_of_run[run] for run in parked_runs)
+        if group.topic == Topic.STRANDED:
+            stranded_steps[group.release] += group.steps
+        elif group.topic == Topic.AWAITS_CODE:
+            parked[group.release] += len(group.runs)
+        else:
+            live[group.release] += len(group.runs)
+    for lane in state.lanes.values():
+        own = AppRelease(lane.app, lane.release)
+        live[own] += lane.runs
+        if lacks_worker(state, lane):
+            stranded_steps[own] += lane.size
 
     stored = {AppRelease(record.app, record.release) for record in state.releases.values()}
     members = [member for member in state.members.values() if member.live and not member.standby]

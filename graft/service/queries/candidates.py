@@ -1,12 +1,14 @@
-"""Candidate runs for a search: the index's matches plus every run that it does not cover.
+"""Candidate runs for a search: the index's matches plus every finished run that it does not cover.
 
-Results are therefore the same whether the index is current, stale or missing.
+A search adds the unfinished ones (`graft.service.queries.unfinished`). Results are therefore the same whether the
+index is current, stale or missing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, closing
+from itertools import islice
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -17,6 +19,7 @@ from graft.engine.records import Run
 from graft.interfaces import Reader
 from graft.service.queries.run_index import DIRECTORY, CandidatePage, Coverage, IndexedRun, IndexFailed, RunIndex
 from graft.service.queries.search import index_terms
+from graft.statuses import FINAL
 
 FULL_SCAN: Final = CandidatePage(0)
 CHECKPOINT_INTERVAL: Final = 2000  # run headers between checkpoints
@@ -27,7 +30,7 @@ class CandidateSource(Protocol):
     """A source of runs that may match a search."""
 
     async def lookup(self, terms: Iterable[str], below: int | None) -> CandidatePage:
-        """Return a page of runs numbered under `below` that may contain all `terms`."""
+        """Return a page of finished runs numbered under `below` that may contain all `terms`."""
         ...
 
 
@@ -38,16 +41,26 @@ def index_entry(view: StateView, run: Run) -> IndexedRun:
 async def unindexed_runs(
     view: StateView, index: RunIndex, covered: Coverage, applied: int, checkpoint: Checkpoint
 ) -> set[int]:
-    """Return the runs whose index entries may be missing or stale at log index `applied`."""
-    stale = index.live() | set(view.live_runs()) | set(range(covered.next_run, view.meta().next_run))
+    """Return the runs whose entries are missing or stale at log index `applied`, or that it wrongly lists as live."""
+    stale = set(range(covered.next_run, view.meta().next_run))
     if covered.applied < applied:
         known = index.reopened()
-        for count, head in enumerate(view.heads(covered.next_run)):
-            if count % CHECKPOINT_INTERVAL == 0:
-                await checkpoint()
-            if head.generation != known.get(head.no, 1):
-                stale.add(head.no)
+        below = covered.next_run
+        while heads := list(islice(view.heads(below), CHECKPOINT_INTERVAL)):
+            unfinished = {head.no for head in heads if head.status not in FINAL}
+            stale |= index.live(heads[-1].no, below) - unfinished
+            stale.update(head.no for head in heads if head.generation != known.get(head.no, 1))
+            below = heads[-1].no
+            await checkpoint()
     return stale
+
+
+def merge_pages(one: CandidatePage, other: CandidatePage) -> CandidatePage:
+    """Return the candidates of two pages with the same upper end, as far down as both reach."""
+    low = max(one.low, other.low)
+    if one.numbers is None or other.numbers is None:
+        return CandidatePage(low)
+    return CandidatePage(low, sorted({no for no in (*one.numbers, *other.numbers) if no >= low}, reverse=True))
 
 
 def add_unindexed(page: CandidatePage, below: int, unindexed: Iterable[int]) -> CandidatePage:
@@ -87,7 +100,9 @@ class StoredIndex:
                 raise IndexFailed("the index is empty")
             bounds = self._store.bounds()
             applied = bounds.last if self._is_replayed else bounds.applied
-            self._unindexed = await unindexed_runs(self._view, index, covered, applied, _no_checkpoint)
+            # The owner may finish these during the search, before it has indexed them.
+            self._unindexed = set(self._view.resident_runs())
+            self._unindexed |= await unindexed_runs(self._view, index, covered, applied, _no_checkpoint)
             self._floor, self._end, self._index = covered.floor, self._view.meta().next_run, index
             stack.pop_all()
 

@@ -21,7 +21,6 @@ from graft.api.deployments import ScheduleView
 from graft.api.resources import CachedView, QueueView, ResourceView
 from graft.api.run_query import CandidateRun, RunQuery
 from graft.api.runs import (
-    BLOCKING_KINDS,
     NO_INPUTS,
     ArtifactView,
     EventView,
@@ -48,6 +47,7 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.graph import level_in
 from graft.engine.records import NONE, Run, Scope, Step
+from graft.engine.run_counts import RUNNING
 from graft.errors import StoreCorrupt, UnknownRun, unknown_step
 from graft.interfaces import BlobStore, Reader
 from graft.namespaces import belongs_to, unqualified
@@ -55,13 +55,20 @@ from graft.plan import Node
 from graft.security.encryption import KEY_FILE, SecretCipher
 from graft.service.queries.artifacts import list_artifacts
 from graft.service.queries.brief_events import brief_events
-from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex
+from graft.service.queries.candidates import FULL_SCAN, CandidateSource, StoredIndex, merge_pages
 from graft.service.queries.deployment_views import schedule_view
 from graft.service.queries.failures import FailureFinder
-from graft.service.queries.inbox import WebhookUrl, paused_firings, paused_runs, run_notices, waiting_steps
+from graft.service.queries.inbox import (
+    WebhookUrl,
+    most_urgent,
+    noticed_runs,
+    paused_firings,
+    paused_runs,
+    run_notices,
+    waiting_steps,
+)
 from graft.service.queries.inputs import evaluate_inputs
 from graft.service.queries.queues import queue_views
-from graft.service.queries.run_index import CandidatePage
 from graft.service.queries.run_views import (
     MAX_HOOKS,
     blocking_reason,
@@ -75,6 +82,8 @@ from graft.service.queries.run_views import (
     summary,
 )
 from graft.service.queries.search import RunFilter, listed_params, run_causes, run_details
+from graft.service.queries.selections import inbox_selections
+from graft.service.queries.unfinished import Selection, UnfinishedRuns
 from graft.service.queries.waits import WaitInspector
 from graft.statuses import BAD, FINAL
 from graft.storage import DiskReader, open_reader
@@ -109,6 +118,7 @@ class RunReader:
 
     def __init__(self, view: StateView, values: Values, paths: Paths, waits: WaitInspector | None = None) -> None:
         self._view, self._values, self._paths, self._waits = view, values, paths, waits
+        self._unfinished = UnfinishedRuns(view)
         self.interaction = InteractionReader(view, values)
         self.blobs: BlobStore | None = None
         self.address_of: WebhookUrl | None = None  # builds a step's webhook URL
@@ -148,9 +158,11 @@ class RunReader:
         while low is None or low > 1:
             page = FULL_SCAN
             if query.live:
-                page = CandidatePage(0, [no for no in reversed(self._view.live_runs()) if low is None or no < low])
+                page = self._unfinished.page(run_filter.selection, namespace, low)
             elif run_filter.terms and self.candidates is not None:
-                page = await self.candidates.lookup(run_filter.terms, low)
+                # A run that finishes between these two reads is in both.
+                unfinished = self._unfinished.page(run_filter.selection, namespace, low)
+                page = merge_pages(unfinished, await self.candidates.lookup(run_filter.terms, low))
             heads = self._view.heads(low, page.low)
             if page.numbers is not None:
                 heads = self._view.heads_of(page.numbers)
@@ -178,7 +190,14 @@ class RunReader:
         details = partial(run_details, self._view, run)
         causes = partial(run_causes, self._view, run)
         # The run may have been retried since its batch was read.
-        candidate = CandidateRun(summary, details, causes, now, is_failing=is_failing and run.status in BAD)
+        candidate = CandidateRun(
+            summary,
+            details,
+            causes,
+            now,
+            is_failing=is_failing and run.status in BAD,
+            is_active=run.activity == RUNNING,
+        )
         return summary if run_filter.matches(candidate) else None
 
     found = search  # the released name
@@ -194,10 +213,11 @@ class RunReader:
         if self.checkpoint is not None:
             await self.checkpoint()
 
-    def live_runs(self, namespace: str | None = None) -> list[RunSummary]:
-        """List unfinished runs, newest first."""
-        runs = map(self._values.run, reversed(self._view.live_runs()))
-        return [self._summary(run) for run in runs if belongs_to(namespace, run.id)]
+    def live_runs(self, namespace: str | None = None, *, app: str | None = None) -> list[RunSummary]:
+        """List unfinished runs, newest first, optionally those of one app. With "", it lists those outside apps."""
+        runs = map(self._values.run, self._unfinished.all(Selection(app=app), namespace))
+        summaries = (self._summary(run) for run in runs if belongs_to(namespace, run.id))
+        return [run for run in summaries if app in (None, run.app)]
 
     def _summary(self, run: Run) -> RunSummary:
         if run.status in FINAL:
@@ -205,21 +225,20 @@ class RunReader:
         if run.status == "queued" and not run.paused and self._waits is not None:
             return evolve(summary(run, self._waits.blocking_run(run)), reason=self._waits.run_reason(run))
         wall = self.expired_by and self.expired_by - self._view.meta().clock_offset
-        waiting = blocking_reason(self._view, run, self._steps_of(run), self._paths, wall, self._key_holders)
-        is_parked = is_run_parked(self._values, self._paths, self._steps_of(run))
-        return summary(run, waiting, first_awaited_run(self._steps_of(run), wall), is_parked=is_parked)
+        # Reading the steps of a shelved run is the main cost of listing it.
+        steps = partial(self._steps_of, run) if run.shelved is None else list(self._steps_of(run)).copy
+        waiting = blocking_reason(self._view, run, steps(), self._paths, wall, self._key_holders)
+        is_parked = is_run_parked(self._values, self._paths, steps())
+        return summary(run, waiting, first_awaited_run(steps(), wall), is_parked=is_parked)
 
     def _key_holders(self, run: Run) -> list[int]:
         """Return the runs that hold the concurrency key of a queued run, which only a live engine knows."""
         if self._waits is None:
             return []
-        return sorted(owner[0] for owner in self._waits.engine.state.keys.holders.get(run.waits_for, ()))
+        return [owner[0] for owner in self._waits.key_holders(run.waits_for)]
 
     def _steps_of(self, run: Run) -> Iterable[Step]:
         return self._view.live_steps(run.no)
-
-    def _inbox_candidates(self) -> Iterable[Step]:
-        return (step for no in self._view.live_runs() for step in self._view.live_steps(no))
 
     def run_ids(self) -> list[str]:
         """List run ids, newest first."""
@@ -288,7 +307,7 @@ class RunReader:
 
     def queues(self, now: int, namespace: str | None = None) -> list[QueueView]:
         """List the queues of the flows that have unfinished or recent runs at `now` (wall ms)."""
-        return [] if self._waits is None else queue_views(self._waits.engine.state, self._view, now, namespace)
+        return [] if self._waits is None else queue_views(self._waits.engine, self._view, now, namespace)
 
     def resources(self, namespace: str | None = None) -> list[ResourceView]:
         """List pools, concurrency keys and machine resources."""
@@ -298,22 +317,26 @@ class RunReader:
         self, now: int = 0, namespace: str | None = None, limit: int | None = MAX_INBOX, *, run_id: str = ""
     ) -> list[InboxItem]:
         """List what awaits user action, oldest first, omitting the waits that expired by `now` (wall ms)."""
+        view = self._view
         if run_id:
-            return [item for item in self.inbox(now, namespace, None) if item.run_id == run_id][:limit]
+            runs = list(filter(None, [view.run_by_id(run_id)]))
+        else:
+            selections = inbox_selections(with_signals=self.address_of is not None or view.meta().failovers > 0)
+            runs = list(map(self._values.run, self._unfinished.sample(selections, namespace, limit)))
+        steps = (step for run in runs if run.status not in FINAL for step in self._steps_of(run))
         waits = chain(
-            waiting_steps(self._view, self._values, self._paths, self._inbox_candidates(), self.address_of),
-            paused_runs(map(self._values.run, self._view.live_runs())),
-            paused_firings(self._view),
+            waiting_steps(view, self._values, self._paths, steps, self.address_of),
+            paused_runs(runs),
+            () if run_id else paused_firings(view),
         )
         items = [
             item
             for item in waits
             if (item.until is None or item.until > now) and belongs_to(namespace, item.run_id or item.name)
         ]
-        items.sort(key=lambda item: (item.kind not in BLOCKING_KINDS, item.since))  # approvals must not crowd these out
         # Notices have their own limit, so that they and the waiting steps cannot crowd each other out.
-        notices = islice(run_notices(self._view, self._paths, namespace), limit)
-        return sorted([*items[:limit], *notices], key=lambda item: (item.since, item.run_id, item.path))
+        notices = islice(run_notices(self._paths, runs if run_id else noticed_runs(view, namespace)), limit)
+        return sorted([*most_urgent(items, limit), *notices], key=lambda item: (item.since, item.run_id, item.path))
 
     def audit_page(self, chain: str, start: int = 0) -> AuditPage:
         from graft.service.queries.audit import audit_page
@@ -345,7 +368,7 @@ class RunReader:
         """List the apps by name, with their releases."""
         from graft.service.queries.apps import app_views
 
-        return [] if self._waits is None else app_views(self._waits.engine.state, namespace)
+        return [] if self._waits is None else app_views(self._waits.engine, namespace)
 
     def cached(self, node: str = "", limit: int = MAX_CACHED, namespace: str | None = None) -> list[CachedView]:
         """List cached results, newest first, optionally for one flow, group or `FLOW/NODE`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from graft.agent_notes import AGENT_LABEL
-from graft.api.runs import END_CURSOR, InboxItem
+from graft.api.runs import BLOCKING_KINDS, END_CURSOR, InboxItem
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import display_reason
 from graft.engine.driver.state.values import Values
@@ -43,6 +43,24 @@ MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, se
 MAX_RECENT_BATCHES: Final = 500  # of a run's events, which are searched for the time at which a step was parked
 
 
+def urgency(item: InboxItem) -> int:
+    """Return 0 for a failure, 1 for another decision, and 2 for a wait that can end without one."""
+    if item.kind in BLOCKING_KINDS or item.parks_run:
+        return 0
+    return 2 if item.kind in ("no_worker", "unplaceable", "signal") else 1
+
+
+def most_urgent(items: Iterable[InboxItem], limit: int | None) -> list[InboxItem]:
+    """Choose the oldest item of each flow and kind, and then the most urgent ones, with flows and kinds in turns."""
+    seen = Counter[tuple[str, str]]()
+    ranked = []
+    for item in sorted(items, key=lambda item: item.since):
+        turn = seen[item.name, item.kind]
+        seen[item.name, item.kind] += 1
+        ranked.append(((turn > 0, urgency(item), turn), item))
+    return [item for _, item in sorted(ranked, key=lambda pair: pair[0])[:limit]]
+
+
 def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
     """Yield an item for each of `runs` whose pause only a user can end."""
     for run in runs:
@@ -66,12 +84,16 @@ def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
             )
 
 
-def run_notices(view: StateView, paths: Paths, namespace: str | None) -> Iterator[InboxItem]:
-    """Yield the notices of a namespace's runs lazily, starting with the newest run."""
+def noticed_runs(view: StateView, namespace: str | None) -> Iterator[Run]:
+    """Yield a namespace's runs that have notices lazily, newest first."""
     for _, number in view.pages("keys", *NOTICED, reverse=True):
         run = view.run(int.from_bytes(number, "big"))
-        if run is None or not belongs_to(namespace, run.id):
-            continue
+        if run is not None and belongs_to(namespace, run.id):
+            yield run
+
+
+def run_notices(paths: Paths, runs: Iterable[Run]) -> Iterator[InboxItem]:
+    for run in runs:
         for notice in run.notices:
             path = notice_path(paths, run, notice)
             returns = "any" if notice.kind == POSSIBLE_EFFECT else ""
@@ -158,7 +180,7 @@ def _has_run_agent(values: Values, step: Step) -> bool:
 def waiting_steps(
     view: StateView, values: Values, paths: Paths, steps: Iterable[Step], address_of: WebhookUrl | None
 ) -> Iterator[InboxItem]:
-    """Yield the inbox items among `steps`, which must include all waiting and uncertain steps.
+    """Yield the inbox items among `steps`, which must include their runs' waiting and uncertain steps.
 
     Signal waits are listed if webhooks are enabled, so that a user can pass the URL on to the sender, and in suspect
     runs, whose signals may have been lost. The unplaceable steps of a run share one item for each reason, so that a

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
+from attrs import evolve
+
 from graft.api.resources import QueueView
-from graft.engine import run_counts
+from graft.engine import Engine, run_counts
+from graft.engine.census import Topic
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Run, RunCounts
 from graft.engine.run_counts import COUNT_RULES, MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
 from graft.engine.state import State
 from graft.namespaces import belongs_to
+from graft.service.queries.apps import lacks_worker
 from graft.statuses import FINAL
 
 
@@ -20,12 +24,29 @@ def count_unfinished(state: State) -> int:
     return sum(flow.runs for flow in state.flows.values()) or len(state.live_runs())
 
 
-def queue_views(state: State, view: StateView, now: int, namespace: str | None = None) -> list[QueueView]:
+def queue_views(engine: Engine, view: StateView, now: int, namespace: str | None = None) -> list[QueueView]:
     """List the flows with unfinished or recent runs, by stored name. `now` is Unix time in milliseconds."""
+    state = engine.state
+    parked = _count_by_flow(engine, Topic.AWAITS_CODE)
+    unserved = _count_by_flow(engine, Topic.STRANDED)
+    for lane in state.lanes.values():
+        if lacks_worker(state, lane):
+            unserved[lane.flow] += lane.runs
     uncounted = _uncounted_runs(state)
     names = sorted(name for name in {*state.run_counts, *uncounted} if belongs_to(namespace, name))
     queues = (_queue_view(state, view, name, uncounted.get(name, []), now) for name in names)
-    return [queue for queue in queues if queue.unfinished or queue.started or queue.finished]
+    return [
+        evolve(queue, parked=parked[queue.flow], unserved=unserved[queue.flow])
+        for queue in queues
+        if queue.unfinished or queue.started or queue.finished
+    ]
+
+
+def _count_by_flow(engine: Engine, topic: Topic) -> Counter[str]:
+    counts = Counter[str]()
+    for group in engine.census(topic):
+        counts[group.flow] += len(group.runs)
+    return counts
 
 
 def _uncounted_runs(state: State) -> dict[str, list[Run]]:

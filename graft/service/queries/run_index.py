@@ -129,10 +129,11 @@ class RunIndex:
             row = connection.execute("select applied, floor, next_run from coverage").fetchone()
         return None if row is None else Coverage(*row)
 
-    def live(self) -> set[int]:
-        """Return the runs that were unfinished when the coverage was recorded."""
+    def live(self, low: int = 0, below: int = 1 << 62) -> set[int]:
+        """Return the runs in a range that were unfinished when they came to be covered, and have no entry yet."""
         with self._locked() as connection:
-            return {run for (run,) in connection.execute("select run from live")}
+            rows = connection.execute("select run from live where run >= ? and run < ?", (low, below))
+            return {run for (run,) in rows}
 
     def reopened(self) -> Mapping[int, int]:
         """Return the generation of each indexed run that has been reopened."""
@@ -140,9 +141,13 @@ class RunIndex:
             return dict(connection.execute("select run, generation from reopened").fetchall())
 
     def write(
-        self, entries: Iterable[IndexedRun], removed: Iterable[int] = (), coverage: Coverage | None = None
+        self,
+        entries: Iterable[IndexedRun],
+        removed: Iterable[int] = (),
+        coverage: Coverage | None = None,
+        unfinished: Iterable[int] = (),
     ) -> None:
-        """Atomically upsert `entries` and delete the `removed` runs."""
+        """Atomically upsert `entries`, delete the `removed` runs, and record the `unfinished` ones."""
         entries = list(entries)
         numbers = [(run,) for run in (*(entry.run for entry in entries), *removed)]
         with self._locked() as connection, connection:
@@ -150,18 +155,12 @@ class RunIndex:
             connection.execute("begin immediate")
             run("delete from runs where rowid = ?", numbers)
             run("delete from reopened where run = ?", numbers)
+            run("delete from live where run = ?", numbers)
+            run("insert or ignore into live values (?)", [(number,) for number in unfinished])
             run("insert into runs (rowid, terms) values (?, ?)", [(e.run, self._stored(e.terms)) for e in entries])
             run("insert into reopened values (?, ?)", [(e.run, e.generation) for e in entries if e.generation > 1])
             if coverage is not None:
                 _write_coverage(connection, coverage)
-
-    def update_coverage(self, coverage: Coverage, *, started: Iterable[int], finished: Iterable[int]) -> None:
-        """Atomically update the coverage, given the runs that started and finished since the last update."""
-        with self._locked() as connection, connection:
-            connection.execute("begin immediate")
-            connection.executemany("delete from live where run = ?", [(number,) for number in finished])
-            connection.executemany("insert into live values (?)", [(number,) for number in started])
-            _write_coverage(connection, coverage)
 
     def compact(self) -> None:
         with self._locked() as connection:

@@ -28,6 +28,8 @@ from graft.plan import ErrorRecord
 from graft.plan.codec import frozen as without_lists
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
 from graft.plan.tags import displayed
+from graft.service.queries.selections import narrow
+from graft.service.queries.unfinished import Selection
 from graft.statuses import BAD, FINAL
 
 _WORD: Final = re.compile(r"\w+")
@@ -255,11 +257,13 @@ class RunFilter:
         self.uses_failing = False
         self._only_failed = False
         self._excluded_flows = frozenset[str]()
+        self.selection = Selection(flow=unqualified(query.name) or None)
         if query.where is not None:
             try:
                 tree = without_lists(query.where)
                 self._program = compile_tree(tree)
                 self.terms.update(_required_terms(tree))
+                self.selection = narrow(self.selection, _conjuncts(tree))
                 self.uses_failing = FAILING in walk(tree)
                 self._only_failed = FAILING in _conjuncts(tree)
                 if self._only_failed:

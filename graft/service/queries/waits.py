@@ -5,11 +5,14 @@ Clients classify reasons by the prefixes "waits for pool" and "waits for its tur
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final
 
 from graft.api.resources import ResourceView
 from graft.engine import Engine
+from graft.engine.backlog import rows
+from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Pool, Run, Step
@@ -18,12 +21,18 @@ from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import declared, find_pool, is_as_declared, is_cluster_pool
+from graft.formatting import counted
 from graft.ids import StepKey
-from graft.namespaces import belongs_to, namespace_of
+from graft.namespaces import belongs_to, namespace_of, unqualified
+from graft.plan.apps import release_of, start_worker_hint
 from graft.plan.pools import render_rate
+from graft.service.queries.apps import lacks_worker
+from graft.statuses import NO_APP_WORKER
 
 MAX_NAMED: Final = 3
 MAX_HOLDERS: Final = 20
+MAX_KEYS: Final = 1000
+MAX_POSITION: Final = 1000  # Finding a position takes linear time, so it is omitted in a longer queue.
 _BREAK_DEADLOCK: Final = "cancel one of them"
 _ORDINALS: Final = ("next", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
 
@@ -44,34 +53,65 @@ class WaitInspector:
         """Explain why a step is queued or awaits a run, optionally with its position. Return "" if it can start now."""
         key = (step.run, step.scope, step.ordinal)
         s = self.engine.state
-        if key not in s.steps:
+        shelved = None if key in s.steps else s.shelf.record(step.run)
+        if key not in s.steps and shelved is None:
             return ""
         if step.awaits_peer:
             return self._peer_reason(step, is_thorough=with_position)
         if step.concurrency_key and not step.holds_key:
             return self._key_reason(step.concurrency_key, key, with_position=with_position)
+        if shelved is not None:
+            return self._shelved_reason(shelved, step)
         line, reason, lines = s.line_of(step), "", set[int]()
         for name, count in line.uses:
             pool = find_pool(s, name)
-            if pool is not None and (reason := self._pool_reason(pool, count, step)):
+            if pool is not None and (
+                reason := self._pool_reason(pool, count, step.run, s.graph_of(s.scope_of(step)).path[0])
+            ):
                 reason += self._stricter_declarations(pool, step)
                 lines = s.queue.lines_using(name)
                 break
         else:
             reason, lines = self.engine.explain(key), s.queue.lines_requiring(line.requirements)
-        if not reason or not with_position:
+        if not reason or not with_position or not self._knows_positions(step):
             return reason
         return f"{reason}; {_format_position(s.queue.count_ahead(lines, key, s.rank_of(step), step.position))}"
 
-    def _pool_reason(self, pool: Pool, count: int, step: Step) -> str:
+    def _knows_positions(self, step: Step) -> bool:
+        """Return whether the queue has few runs, and none of the step's app wait for a slot on disk."""
+        s = self.engine.state
+        run = s.run_of(step)
+        release = release_of(run.name, run.base)
+        if release is not None and any(lane.kind == "slot" and lane.app == release.app for lane in s.lanes.values()):
+            return False
+        return sum(len(group.runs) for group in self.engine.census(Topic.QUEUED, Topic.UNCOUNTED)) <= MAX_POSITION
+
+    def _shelved_reason(self, run: Run, step: Step) -> str:
+        s = self.engine.state
+        assert run.shelved is not None
+        lanes = [lane for name in run.shelved.lanes if (lane := s.lanes.get(name)) and lane.kind == "slot"]
+        if not lanes:
+            return ""
+        lane = lanes[0]
+        app = unqualified(lane.app)
+        if lacks_worker(s, lane):
+            return f"{NO_APP_WORKER}{app}, release {lane.release}, is connected; {start_worker_hint(app)}"
+        # With several lanes, the run's record does not say which is this step's.
+        for name, count in lane.uses if len(lanes) == 1 else ():
+            pool = find_pool(s, name)
+            if pool is not None and (reason := self._pool_reason(pool, count, step.run, run.name)):
+                return reason
+        return f"waits for a slot, in a backlog of {counted(lane.size, 'run')}"
+
+    def _pool_reason(self, pool: Pool, count: int, run: int, own_flow: str) -> str:
         s = self.engine.state
         flow, _, local_name = pool.name.partition("/")
-        label = local_name if local_name and flow == s.graph_of(s.scope_of(step)).path[0] else pool.name
+        label = local_name if local_name and flow == own_flow else pool.name
         if 0 < pool.limit < count:
             return f"waits for pool `{label}`: needs {count}, but the limit is {pool.limit}"
         if not s.pool_ledger.is_within_limit(pool, count):
             used, demand = s.pool_ledger.used(pool.name), f" (needs {count})" if count > 1 else ""
-            holders = self._names(sorted(s.pool_ledger.holders.get(pool.name, ())), step.run)
+            holders = self._names(sorted(s.pool_ledger.holders.get(pool.name, ())), run)
             return f"waits for pool `{label}`{demand}: {used} of {pool.limit} held by {holders}"
         if wait_ms(pool, count, s.meta.now):
             return f"waits for pool `{label}`: rate limited to {render_rate(pool.count, pool.per_ms)}"
@@ -84,9 +124,11 @@ class WaitInspector:
         notes = []
         for label, value in (("limit", pool.limit), ("rate", (pool.count, pool.per_ms))):
             if any(getattr(declaration, label) != value for declaration in own):
-                source = next(other for other in s.pool_declarations.of(pool.name) if getattr(other, label) == value)
-                run = s.runs[min(s.pool_declarations.runs[pool.name][source])]
-                notes.append(f"; the {label} is that of the flow {source.flow} in run {run.id}")
+                declarations = (*s.pool_declarations.of(pool.name), *(entry.declaration for entry in pool.shelved))
+                source = next(other for other in declarations if getattr(other, label) == value)
+                runs = s.pool_declarations.runs[pool.name].get(source)
+                where = f"run {s.runs[min(runs)].id}" if runs else "a waiting run"
+                notes.append(f"; the {label} is that of the flow {source.flow} in {where}")
         return "".join(notes)
 
     def _peer_reason(self, step: Step, *, is_thorough: bool) -> str:
@@ -95,10 +137,12 @@ class WaitInspector:
             return step.reason
         if not deadlock.key:
             return f"{step.reason}; deadlock: that run waits for this one; {_BREAK_DEADLOCK}"
-        holders = self._names(sorted(self.engine.state.keys.holders[deadlock.key]), step.run)
+        holders = self._names(self.key_holders(deadlock.key), step.run)
         return f"{step.reason}; deadlock: that run needs the key `{deadlock.key}`, held by {holders}; {_BREAK_DEADLOCK}"
 
     def _find_deadlock(self, waiter: Owner, *, is_thorough: bool) -> Deadlock | None:
+        if waiter[0] not in self.engine.state.runs:
+            return None
         return find_deadlock(self.engine.state, waiter, MAX_VISITED if is_thorough else MAX_VISITED_IN_LIST)
 
     def run_reason(self, run: Run, *, with_position: bool = False) -> str:
@@ -107,16 +151,24 @@ class WaitInspector:
             return run.reason
         return self._key_reason(run.waits_for, run_owner(run.no), with_position=with_position)
 
+    def key_holders(self, key: str) -> list[Owner]:
+        """Return the holders of a concurrency key in order, including shelved ones."""
+        s = self.engine.state
+        shelved = map(rows.HOLDER.unpack, s.shelf.index(rows.key_holders(key)))
+        return sorted([*s.keys.holders.get(key, ()), *((run, scope, ordinal) for scope, ordinal, run in shelved)])
+
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
-        holders = self._names(sorted(keys.holders.get(key, ())), owner[0])
+        holders = self._names(self.key_holders(key), owner[0])
         text = f"waits for its turn: the key `{key}` is held by {holders}" if holders else "waits for its turn"
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
         if owner[2] != NONE and (paused := self._paused_holder(key)) is not None:
             text += f"; run {paused.id} is paused: resume or cancel it"
-        waiting = keys.waiting(key) if with_position else []
+        if not with_position or self.engine.state.shelf.number(rows.waiter_count(key)):
+            return text
+        waiting = [waiter for _, waiter in keys.queue.waiting(key, MAX_POSITION)]
         return f"{text}; {_format_position(waiting.index(owner))}" if owner in waiting else text
 
     def blocking_run(self, run: Run) -> str | None:
@@ -129,21 +181,26 @@ class WaitInspector:
     def _paused_holder(self, key: str) -> Run | None:
         """Return the first run that holds a key, or has a step that does, if all such runs are paused."""
         s = self.engine.state
-        holders = [s.runs[owner[0]] for owner in sorted(s.keys.holders.get(key, ()))]
-        if holders and all(holder.paused for holder in holders):
+        holders = [s.unfinished_run(owner[0]) for owner in self.key_holders(key)]
+        if holders and all(holder is not None and holder.paused for holder in holders):
             return holders[0]
         return None
 
-    def _names(self, owners: Iterable[Owner], current_run: int) -> str:
-        names = [self._name(owner, current_run) for owner in owners]
-        more = len(names) - MAX_NAMED
-        return ", ".join(names[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+    def _names(self, owners: Sequence[Owner], current_run: int) -> str:
+        names = [self._name(owner, current_run) for owner in owners[:MAX_NAMED]]
+        more = len(owners) - MAX_NAMED
+        return ", ".join(names) + (f" and {more} more" if more > 0 else "")
+
+    def _run_id(self, number: int) -> str:
+        """Return the id of an unfinished run, or "" if another process has changed it since the engine was loaded."""
+        run = self.engine.state.unfinished_run(number)
+        return "" if run is None else run.id
 
     def _name(self, owner: StepKey, current_run: int = 0) -> str:
         run, _, ordinal = owner
-        runs = self.engine.state.runs
-        run_id = runs[run].id
-        if current_run in runs and namespace_of(run_id) != namespace_of(runs[current_run].id):
+        run_id = self._run_id(run)
+        current_id = self._run_id(current_run)
+        if current_id and namespace_of(run_id) != namespace_of(current_id):
             return "a step in another namespace"
         if ordinal == NONE:
             return f"run {run_id}" if current_run else run_id
@@ -158,7 +215,7 @@ class WaitInspector:
         A namespace sees the total usage of cluster pools and machines, but only its own holders.
         """
         yield from self._pools(namespace)
-        yield from self._keys(namespace)
+        yield from sorted(islice(self._keys(namespace), MAX_KEYS), key=lambda view: view.name)
         yield from self._machines(namespace)
 
     def _pools(self, namespace: str | None) -> Iterator[ResourceView]:
@@ -166,7 +223,10 @@ class WaitInspector:
         waiting: dict[str, int] = {}
         for line in s.queue.lines():
             for name, _ in line.uses:
-                waiting[name] = waiting.get(name, 0) + len(s.queue.steps_in(line))
+                waiting[name] = waiting.get(name, 0) + s.queue.count_in(line)
+        for lane in s.lanes.values():
+            for name, _ in lane.uses:
+                waiting[name] = waiting.get(name, 0) + lane.size
         for name, pool in sorted(s.pools.items()):
             if not is_cluster_pool(name) and not belongs_to(namespace, name):
                 continue
@@ -176,19 +236,21 @@ class WaitInspector:
             yield ResourceView("pool", name, pool.limit or None, used, waiting.get(name, 0), rate, holders)
 
     def _keys(self, namespace: str | None) -> Iterator[ResourceView]:
+        """Yield the keys that the runs in memory hold or wait for, starting with those that have waiters."""
         s = self.engine.state
-        for name in sorted({*s.keys.holders, *s.keys.queue.lines()}):
-            owners, queued = sorted(s.keys.holders.get(name, ())), s.keys.waiting(name)
-            last = (*owners, *queued)[-1]
-            if not belongs_to(namespace, s.runs[last[0]].id):
+        queue = s.keys.queue
+        for name in chain(queue.lines(), (name for name in s.keys.holders if not queue.has_line(name))):
+            owner = queue.head(name)[1] if queue.has_line(name) else max(s.keys.holders[name])
+            if not belongs_to(namespace, s.runs[owner[0]].id):
                 continue
-            limit = limit_of(s, name, last)
-            names = self._holders(owners, namespace)
-            yield ResourceView("key", name, limit, len(owners), len(queued), holders=names)
+            holders = self.key_holders(name)
+            waiting = queue.count(name) + s.shelf.number(rows.waiter_count(name))
+            names = self._holders(holders, namespace)
+            yield ResourceView("key", name, limit_of(s, name, owner), len(holders), waiting, holders=names)
 
     def _machines(self, namespace: str | None) -> Iterator[ResourceView]:
         s = self.engine.state
-        queued = [(line, len(s.queue.steps_in(line))) for line in s.queue.lines() if line.requirements.needs]
+        queued = [(line, s.queue.count_in(line)) for line in s.queue.lines() if line.requirements.needs]
         for member in sorted(s.members):
             capacity, choose = dict(s.members[member].resources), s.placement.peek
             for name, used in sorted(s.ledger.machines.used(member).items()):
@@ -205,7 +267,7 @@ class WaitInspector:
                 yield ResourceView("machine", f"{member}/{name}", capacity.get(name, 0), used, waiting, holders=names)
 
     def _holders(self, owners: Iterable[Owner], namespace: str | None) -> tuple[str, ...]:
-        visible = sorted(owner for owner in owners if belongs_to(namespace, self.engine.state.runs[owner[0]].id))
+        visible = sorted(owner for owner in owners if belongs_to(namespace, self._run_id(owner[0])))
         return tuple(map(self._name, visible[:MAX_HOLDERS]))
 
     def is_declared(self, graph: PlanGraph) -> bool:

@@ -524,7 +524,7 @@ class ResourceView(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ..., used: _Optional[int] = ..., waiting: _Optional[int] = ..., rate: _Optional[str] = ..., holders: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class QueueView(_message.Message):
-    __slots__ = ("flow", "app", "queued", "running", "waiting", "oldest_queued_at", "period_ms", "started", "succeeded", "failed", "cancelled")
+    __slots__ = ("flow", "app", "queued", "running", "waiting", "oldest_queued_at", "period_ms", "started", "succeeded", "failed", "cancelled", "parked", "unserved")
     FLOW_FIELD_NUMBER: _ClassVar[int]
     APP_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
@@ -536,6 +536,8 @@ class QueueView(_message.Message):
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    PARKED_FIELD_NUMBER: _ClassVar[int]
+    UNSERVED_FIELD_NUMBER: _ClassVar[int]
     flow: str
     app: str
     queued: int
@@ -547,7 +549,9 @@ class QueueView(_message.Message):
     succeeded: int
     failed: int
     cancelled: int
-    def __init__(self, flow: _Optional[str] = ..., app: _Optional[str] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., period_ms: _Optional[int] = ..., started: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ...) -> None: ...
+    parked: int
+    unserved: int
+    def __init__(self, flow: _Optional[str] = ..., app: _Optional[str] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., waiting: _Optional[int] = ..., oldest_queued_at: _Optional[int] = ..., period_ms: _Optional[int] = ..., started: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., parked: _Optional[int] = ..., unserved: _Optional[int] = ...) -> None: ...
 
 class TokenView(_message.Message):
     __slots__ = ("id", "user", "roles", "created_at", "expires_at", "created_by", "is_session")

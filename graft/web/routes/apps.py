@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import Final
 
 from attrs import frozen
 
 from graft.api.deployments import AppView, WorkerView
+from graft.api.live_runs import find_live, live_among
 from graft.api.protocol import RunReader
-from graft.api.run_query import RunQuery
+from graft.api.run_query import comparison
 from graft.api.runs import AWAITS_WORKER
+from graft.app.analysis.health import flow_queues
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 
 MAX_STRANDED_WORK: Final = 50
+MAX_SAMPLED_RUNS: Final = 200  # in addition to those in the inbox
 
 
 @frozen
@@ -38,7 +41,7 @@ class StrandedWork:
 
     Attributes:
         step: Its path, or "" if no process owns the data directory, so that the whole run waits.
-        runs: The number of runs.
+        runs: The number of runs. A backlog is counted at the step of its flow where most of the sampled runs wait.
         run_id: The run that has waited longest. `since` is when its wait started.
     """
 
@@ -76,10 +79,14 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
 
     items = {item.run_id: item for item in await reader.inbox() if item.kind == "no_worker"}
     if not items and app.current and app.vacant_since is None:
-        return StrandedWorkList([], 0)  # This is the usual case, and it saves reading every unfinished run.
+        return StrandedWorkList([], 0)  # This is the usual case.
 
     waits = defaultdict[tuple[str, str, str], list[tuple[int, str]]](list)
-    async for run in reader.find(RunQuery(hooks=True, live=True)):
+    sampled = [
+        *await live_among(reader, items),
+        *await find_live(reader, comparison("app", "==", name), MAX_SAMPLED_RUNS),
+    ]
+    for run in {run.run_id: run for run in sampled}.values():
         if run.app != name:
             continue
         if (item := items.get(run.run_id)) is not None:
@@ -87,10 +94,13 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
         elif run.waiting == AWAITS_WORKER:
             waits[run.name, "", run.release].append((max(run.started_at, app.vacant_since or 0), run.run_id))
 
+    unsampled = Counter({queue.flow: queue.unserved for queue in await flow_queues(reader) or ()})
+    for (flow, _, _), runs in waits.items():
+        unsampled[flow] -= len(runs)
     work = []
-    for (flow, step, release), runs in waits.items():
+    for (flow, step, release), runs in sorted(waits.items(), key=lambda pair: -len(pair[1])):
         since, run_id = min(runs)
-        work.append(StrandedWork(flow, step, release, len(runs), run_id, since))
+        work.append(StrandedWork(flow, step, release, len(runs) + max(0, unsampled.pop(flow, 0)), run_id, since))
     work.sort(key=lambda entry: (entry.since, entry.run_id))
     return StrandedWorkList(work[:MAX_STRANDED_WORK], len(work))
 

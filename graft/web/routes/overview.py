@@ -10,7 +10,8 @@ from attrs import frozen
 
 from graft.api.deployments import ScheduleView
 from graft.api.protocol import RunReader
-from graft.api.run_query import RunQuery
+from graft.api.resources import QueueView
+from graft.api.run_query import IS_ACTIVE, IS_PARKED, RunQuery, comparison
 from graft.api.runs import InboxItem, RunSummary
 from graft.app.analysis.health import (
     MAX_COUNTED_FAILURES,
@@ -19,14 +20,19 @@ from graft.app.analysis.health import (
     LateItem,
     broken_triggers,
     failing_flows,
+    flow_queues,
     late_schedules,
+    old_backlogs,
     slow_runs,
 )
+from graft.plan.hooks import flow_of
 from graft.platform.wall_clock import now_ms
+from graft.statuses import INTERRUPTED
 from graft.web.records import RunRow, run_row
 from graft.web.routing import Route
 
 MAX_ROWS: Final = 20
+MAX_LIVE_RUNS: Final = 100  # With more, the counts come from the member.
 MAX_RUNS_PER_FLOW: Final = 5
 
 
@@ -66,10 +72,11 @@ class Overview:
         failing: The flows and hooks with failing runs, however old. `GET /runs?where=failing&hooks=true` lists those.
         is_failing_estimated: True if the member is too old for that. `failing` then covers the latest 1000 runs, and
             any later success clears a failure.
+        waiting: The items of the inbox, which has at most 1000.
         parked: The runs that their code cannot continue.
         needs_input: The part of `waiting` that is not in `parked`, `no_worker` or `broken_triggers`.
         is_clear: True if nothing is failing, parked, broken, waiting, interrupted or late.
-        running: The unfinished runs that are not blocked on a user, with queued ones last.
+        running: The unfinished runs that are neither queued nor blocked.
         upcoming: The schedules that are due next.
         statuses: The number of runs by status, among the latest 1000.
     """
@@ -109,40 +116,62 @@ def _failing_flow(runs: Sequence[RunSummary]) -> FailingFlow:
     )
 
 
-def _unserved_apps(waiting: Sequence[InboxItem], live: Sequence[RunSummary]) -> list[UnservedApp]:
-    app_of = {run.run_id: run.app for run in live}
+def _unserved_apps(
+    waiting: Sequence[InboxItem], live: Sequence[RunSummary], queues: Sequence[QueueView]
+) -> list[UnservedApp]:
+    app_of = {queue.flow: queue.app for queue in queues} | {run.name: run.app for run in live if run.app}
     by_app = defaultdict[str, list[InboxItem]](list)
     for item in sorted(waiting, key=lambda item: item.since):
-        if item.kind == "no_worker" and item.run_id in app_of:
-            by_app[app_of[item.run_id]].append(item)
-    return [
-        UnservedApp(app, len({item.run_id for item in items}), items[0].since, items[0].ask)
-        for app, items in by_app.items()
-    ]
+        if item.kind == "no_worker" and item.name in app_of:
+            by_app[app_of[item.name]].append(item)
+    apps = []
+    for app, items in by_app.items():
+        counted = sum(queue.unserved for queue in queues if queue.app == app)
+        apps.append(UnservedApp(app, counted or len({item.run_id for item in items}), items[0].since, items[0].ask))
+    return apps
+
+
+async def _live_runs(reader: RunReader, queues: Sequence[QueueView] | None) -> list[RunSummary]:
+    """Return the unfinished runs or, of a backlog, the newest ones and those that it must not hide."""
+    if queues is None or sum(queue.unfinished for queue in queues) <= MAX_LIVE_RUNS:
+        return [run async for run in reader.find(RunQuery(live=True))]
+    runs: dict[str, RunSummary] = {}
+    selections = (
+        (IS_ACTIVE, SCANNED_RUNS),
+        (IS_PARKED, MAX_ROWS),
+        (comparison("paused", "==", INTERRUPTED), 1),
+        (None, MAX_LIVE_RUNS),
+    )
+    for where, limit in selections:
+        runs |= {run.run_id: run async for run in reader.find(RunQuery(where=where, live=True), limit)}
+    return list(runs.values())
 
 
 async def get_overview(reader: RunReader) -> Overview:
     """Summarize what is failing, parked, broken, running, late or waiting for a user."""
     recent = (await reader.find_page(RunQuery(), SCANNED_RUNS)).runs
-    live = [run async for run in reader.find(RunQuery(live=True))]
+    all_queues = await flow_queues(reader)
+    live = await _live_runs(reader, all_queues)
+    queues = [queue for queue in all_queues or () if flow_of(queue.flow) == queue.flow]  # Hooks are not listed.
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
     failures = await failing_flows(reader, recent)
     broken = await broken_triggers(reader)
-    unserved = _unserved_apps(waiting, live)
+    unserved = _unserved_apps(waiting, live, queues)
     parked = [run for run in live if run.is_parked]
     needs_input = [item for item in waiting if item.kind not in ("no_worker", "trigger") and not item.parks_run]
-    waiting_runs = {item.run_id for item in waiting}
-    running = [run for run in live if run.waiting is None or run.run_id not in waiting_runs]
-    running.sort(key=lambda run: run.status == "queued")
-    late = sorted([*slow_runs(live, recent, now), *late_schedules(schedules, now)], key=lambda item: item.since)
+    running = [run for run in live if run.label in ("running", "cancelling")]
+    late = sorted(
+        [*slow_runs(live, recent, now), *late_schedules(schedules, now), *old_backlogs(queues, now)],
+        key=lambda item: item.since,
+    )
     upcoming = sorted((view for view in schedules if view.next_at), key=lambda view: view.next_at or 0)
     is_interrupted = any(run.is_interrupted for run in live)
     return Overview(
         failing=[_failing_flow(runs) for runs in failures.flows[:MAX_ROWS]],
         failing_count=len(failures.flows),
         running=[run_row(run) for run in running[:MAX_ROWS]],
-        running_count=len(running),
+        running_count=max(len(running), sum(queue.running for queue in queues)),
         late=late[:MAX_ROWS],
         late_count=len(late),
         waiting=waiting[:MAX_ROWS],
@@ -152,7 +181,7 @@ async def get_overview(reader: RunReader) -> Overview:
         statuses=dict(Counter(run.condition for run in recent)),
         is_failing_estimated=failures.is_estimate,
         parked=[run_row(run) for run in parked[:MAX_ROWS]],
-        parked_count=len(parked),
+        parked_count=max(len(parked), sum(queue.parked for queue in queues)),
         broken_triggers=broken[:MAX_ROWS],
         broken_triggers_count=len(broken),
         no_worker=unserved[:MAX_ROWS],

@@ -13,26 +13,26 @@ from typing import Final
 from attrs import Factory, define
 
 from graft.api.inspection import KINDS
+from graft.engine.census import Group, Topic
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.driver.scheduler import next_start
 from graft.engine.effects import Happened, HistoryEvent
-from graft.engine.operations.releases import awaits_code
-from graft.engine.records import NONE, Run, Step
-from graft.engine.state import State
+from graft.engine.records import NONE, Run
 from graft.engine.steps import GENERATION_BITS
 from graft.interfaces import Counter, Gauge, Histogram
 from graft.member.server.monitoring.spans import ENDS_ATTEMPT, async_node, error_type, starts_attempt
 from graft.namespaces import namespace_of, qualify, unqualified
 from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
-from graft.service.queries.apps import app_views
+from graft.service.queries.apps import app_views, lacks_worker
 from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
 
 OTHER: Final = "(other)"  # replaces the label values beyond a limit
 MAX_ERROR_TYPES: Final = 20  # per flow
 MAX_ERROR_TYPE_CHARS: Final = 100
+MAX_STALE_RUNS: Final = 100
 
 FLOW: Final = ("flow_namespace", "flow")  # Kubernetes scrapers attach their own `namespace`
 BOUNDS: Final = (0.01, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600, 14400, 86400)
@@ -128,6 +128,7 @@ class FlowMetrics(MemberObserver):
         if live is None:
             if (run := self._run(batch.run)) is None:
                 return
+            self._forget_shelved()
             live = self._live[batch.run] = _LiveRun(self._labels(run.name))
         if batch.cost:
             self._registry.add(COST, batch.cost, *live.flow)
@@ -136,6 +137,12 @@ class FlowMetrics(MemberObserver):
                 self._record_step(live, batch, event)
             elif event.kind in FINAL:
                 self._record_run(live, batch, event.kind)
+
+    def _forget_shelved(self) -> None:
+        """Forget the runs that have left memory, which has no event, once they are the majority."""
+        resident = self._host.engine.state.runs
+        if len(self._live) > 2 * len(resident) + MAX_STALE_RUNS:
+            self._live = {number: live for number, live in self._live.items() if number in resident or live.started}
 
     def _record_run(self, live: _LiveRun, batch: Happened, status: str) -> None:
         self._live.pop(batch.run, None)
@@ -197,20 +204,11 @@ class FlowMetrics(MemberObserver):
         """Return the gauges that describe the current state."""
         state, now = self._host.engine.state, self._host.environment.flow_clock.wall()
         gauges = Registry().totals
-        parked_runs: set[int] = set()
-        for key in state.blocked:
-            step = state.steps[key]
-            run = state.runs[step.run]
-            if reason := _blocked_reason(step, run):
-                gauges[BLOCKED][*self._labels(run.name), reason] += 1
-            if reason == "parked" and awaits_code(step, state.node_of(step)):
-                parked_runs.add(run.no)
-        for number in parked_runs:
-            gauges[PARKED_RUNS][self._labels(state.runs[number].name)] += 1
+        self._sample_blocked(gauges)
         self._sample_apps(gauges)
         self._sample_queues(gauges, now)
-        queued = (run for run in state.runs.values() if run.status == "queued" and run.schedule)
-        due = [(run.name, run.started_wall) for run in queued if not (run.backfill or run.paused)]
+        oldest = [group.runs[0] for group in self._host.engine.census(Topic.OVERDUE)]
+        due = [(state.runs[number].name, state.runs[number].started_wall) for number in oldest]
         for schedule in state.schedules.values():
             if not schedule.paused:
                 due.append((schedule.flow, next_start(schedule.rule, schedule.last_time) or now))
@@ -221,7 +219,7 @@ class FlowMetrics(MemberObserver):
         return gauges
 
     def _sample_queues(self, gauges: Measurements, now: int) -> None:
-        for queue in queue_views(self._host.engine.state, self._host.view, now):
+        for queue in queue_views(self._host.engine, self._host.view, now):
             labels = self._labels(queue.flow)
             gauges[QUEUED_RUNS][labels] += queue.queued
             gauges[QUEUE_AGE][labels] = max(gauges[QUEUE_AGE][labels], queue.age_ms(now) / 1000)
@@ -230,10 +228,21 @@ class FlowMetrics(MemberObserver):
                 gauges[RECENT_RUNS][*labels, "finished"] += queue.finished
                 gauges[RECENT_RUNS][*labels, "failed"] += queue.failed
 
+    def _sample_blocked(self, gauges: Measurements) -> None:
+        engine = self._host.engine
+        for group in engine.census(Topic.UNCERTAIN, Topic.STRANDED, Topic.OUT_OF_RETRIES, Topic.AWAITS_CODE):
+            labels = self._labels(group.flow)
+            gauges[BLOCKED][*labels, _blocked_reason(group)] += group.steps
+            if group.topic == Topic.AWAITS_CODE:
+                gauges[PARKED_RUNS][labels] += len(group.runs)
+        for lane in engine.state.lanes.values():
+            if lacks_worker(engine.state, lane):
+                gauges[BLOCKED][*self._labels(lane.flow), "no_worker"] += lane.size
+
     def _sample_apps(self, gauges: Measurements) -> None:
         """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""
         workers = [qualify(worker.namespace, worker.app) for worker in self._host.attached_workers()]
-        for rank, app in enumerate(app_views(self._host.engine.state)):
+        for rank, app in enumerate(app_views(self._host.engine)):
             is_named = rank < self._max_flows
             labels = (namespace_of(app.name), unqualified(app.name)) if is_named else (OTHER, OTHER)
             if is_named and app.current:
@@ -247,12 +256,10 @@ class FlowMetrics(MemberObserver):
                 gauges[APP_RUNS][*labels, on_release] += release.live_runs
 
 
-def _blocked_reason(step: Step, run: Run) -> str:
-    if step.status == "uncertain":
-        return "uncertain"
-    if State.is_stranded(step):
-        return "no_worker" if State.release_name(run) else "unplaceable"
-    return "parked" if State.is_parked(step) else ""
+def _blocked_reason(group: Group) -> str:
+    if group.topic == Topic.STRANDED:
+        return "unplaceable" if group.release is None else "no_worker"
+    return "uncertain" if group.topic == Topic.UNCERTAIN else "parked"
 
 
 def _seconds(start_ms: int, end_ms: int) -> float:
