@@ -48,6 +48,7 @@ from graft.service.app_starts import current_version, on_current_release
 from graft.service.attribution import format_attribution
 from graft.service.audit.context import START_RECORDER
 from graft.service.plan_registry import PlanRegistry
+from graft.service.start_pacer import StartPacer, is_draining
 from graft.statuses import FINAL
 
 
@@ -69,6 +70,7 @@ class StartOperations:
         self._host = host
         self._plans = plans
         self._deliver = deliver
+        self._pacer = StartPacer(lambda: is_draining(host))
         self._id_suffixes = _id_suffixes()
 
     async def start(self, start: Start, hash: str | None, backfill: int, by: str, named: Collection[str]) -> str:
@@ -95,6 +97,10 @@ class StartOperations:
         return command.run_id
 
     async def _submit(self, start: Start, hash: str, by: str, backfill: int = 0) -> tuple[StartRun, Applied]:
+        async with self._pacer.admit():
+            return await self._propose(start, hash, by, backfill)
+
+    async def _propose(self, start: Start, hash: str, by: str, backfill: int) -> tuple[StartRun, Applied]:
         """Propose a start. Raises RunConflict if it is rejected, unless an existing run is the reason."""
         host = self._host
         first_signal = start.message and self._first_signal(start, start.message, by)

@@ -23,6 +23,7 @@ from graft.engine import Applied, CancelAttempt, Change, Happened, LazyChange, R
 from graft.engine.commands import (
     CLUSTER_VERSION,
     AppendChunks,
+    AttemptSettled,
     Command,
     ConfirmStopped,
     RegisterMember,
@@ -245,6 +246,7 @@ class Host:
         # This returns a level and a warning for the workers of apps, while the store is filling up.
         self.space_warning: Callable[[], tuple[int, str] | None] = lambda: None
         self.snapshots_installed = 0
+        self.task_ended_at = -math.inf  # when the latest outcome of a task was applied, on the monotonic clock
         self.namespace_variables: dict[str, Mapping[str, str]] = {}  # the secrets that an operator has configured
         self.job_runner: JobRunner | None = None
         self.attached_workers: Callable[[], Sequence[AttachedWorker]] = tuple  # the workers of apps on this member
@@ -452,6 +454,9 @@ class Host:
         return decode_command(data)
 
     def apply(self, index: int, command: Command) -> Applied:
+        # An outcome with `adds` is usually that of a flow's function, which a start causes by itself.
+        if isinstance(command, SucceedAttempts) or (isinstance(command, AttemptSettled) and command.adds is None):
+            self.task_ended_at = self.environment.clock.monotonic()
         return self.orchestrator.apply(index, command)
 
     def preview(self) -> tuple[list[Change], list[LazyChange]]:
