@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from graft.engine import uncertainty
+from graft.engine import run_counts, uncertainty
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
@@ -238,6 +238,17 @@ def concurrency_keys_match_records(s: State) -> None:
 def flows_count_their_runs(s: State) -> None:
     runs = Counter(run.name for run in s.live_runs()) if s.meta.rules >= FAIR_RULES else {}
     assert runs == {flow.name: flow.runs for flow in s.flows.values()}, "live runs by flow"
+
+
+def activities_match_steps(s: State) -> None:
+    for run in s.runs.values():
+        if run.activity:
+            steps = run_counts.count_steps(s.steps_of_run(run.no))
+            assert (run.running_steps, run.queued_steps) == steps, f"{run} has miscounted its steps: {steps}"
+            assert run.activity == run_counts.activity_of(run, *steps), f"{run} has the wrong activity"
+    for name, counts in s.run_counts.items():
+        assert min(counts.queued, counts.running, counts.waiting) >= 0, f"{counts} is negative"
+        assert counts.unfinished <= (s.flows[name].runs if name in s.flows else 0), f"{counts} has finished runs"
 
 
 def hook_index_matches_records(s: State) -> None:
@@ -516,6 +527,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     shared_pools_obey_every_run,
     concurrency_keys_match_records,
     flows_count_their_runs,
+    activities_match_steps,
     hook_index_matches_records,
     maps_respect_parallelism,
     loops_are_sequential,

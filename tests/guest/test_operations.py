@@ -139,6 +139,18 @@ async def test_a_once_step_whose_worker_vanished_needs_to_be_resolved(shop):
     assert "graft resolve r/pay --did" in await shop.graft("inbox")
 
 
+async def test_a_backlog_is_in_the_status_and_the_list(shop):
+    await shop.workers.connect("A")
+    for number in range(MAX_STEPS + 2):
+        await shop.start(f"r{number}")
+    (queue,) = json.loads(await shop.graft("status", "--json"))["queues"]
+    assert (queue["app"], queue["queued"], queue["running"]) == ("shop", 2, MAX_STEPS)
+    text = await shop.graft("status")
+    assert "FLOW QUEUED OLDEST RUNNING WAITING STARTED FINISHED FAILED order 2 " in text
+    assert "in the last 60 minutes" in text
+    assert (await shop.graft("runs", "--where", "status == 'queued'")).count(" queued ") == 2
+
+
 async def test_overlapping_releases_and_their_workers(shop):
     await shop.workers.connect("A")
     await shop.start("old")

@@ -65,6 +65,16 @@ async def test_queue_wait_is_separate_from_duration(observed):
     assert 0.19 <= observed.totals[metrics.ATTEMPT_SECONDS][FLOW] <= observed.totals[metrics.RUN_SECONDS][FLOW] + 0.001
 
 
+async def test_a_queue_has_a_length_an_age_and_recent_counts(observed):
+    await observed.run('nodes.a = { run = "false" }')
+    for _ in range(3):
+        await observed.start('nodes.a = { run = "sleep 3600", concurrency = { limit = 1 } }')
+    await until(lambda: observed.observer.sample()[metrics.QUEUED_RUNS] == {FLOW: 2})
+    await until(lambda: observed.observer.sample()[metrics.QUEUE_AGE][FLOW] > 0)
+    recent = observed.observer.sample()[metrics.RECENT_RUNS]
+    assert recent == {(*FLOW, "started"): 4, (*FLOW, "finished"): 1, (*FLOW, "failed"): 1}
+
+
 async def test_labels_are_bounded(observed, monkeypatch):
     monkeypatch.setattr(metrics, "MAX_ERROR_TYPES", 1)
     for name, code in zip("fffgh", "12133", strict=True):
