@@ -81,11 +81,17 @@ class StartFlowRequest:
 
     Attributes:
         alias: A name for successive runs, instead of `run_id`. If an unfinished run has it, that run is returned.
+        priority: From -100 to 100. Runs with a higher one get free slots first.
+        tenant: A name such as a customer's. The runs of a flow take turns by it.
+        delay: Keep the run queued for these seconds, for a duration such as `15m`, or until an RFC 3339 time.
     """
 
     params: dict[str, Any] = Factory(dict)
     run_id: str | None = None
     alias: str | None = None
+    priority: int | None = None
+    tenant: str | None = None
+    delay: float | str | None = None
 
 
 @frozen
@@ -158,6 +164,7 @@ async def start_flow(service: Service, name: str, body: StartFlowRequest, reques
     """Start a run of a deployed flow."""
     run_id = body.run_id or (f"{name}-{request_id}" if request_id else None)
     start = await deployed_start(service, name, body.params, run_id)
+    start = evolve(start, priority=body.priority, tenant=body.tenant, delay=body.delay)
     if body.alias is not None:
         start = evolve(start, alias=validate_alias(body.alias, body.run_id))
     return StartedRun(await service.start_run(start))

@@ -77,7 +77,9 @@ async def send_request(service: Service, run_id: str, body: RunRequest, request_
         await service.submit(request)
         run_id = request.run_id
     else:
-        run_id = await submit_with_start(service, request, body.start.flow, body.start.params)
+        run_id = await submit_with_start(
+            service, request, body.start.flow, body.start.params, queueing=body.start.queueing
+        )
     reply = await service.reply(run_id, id)
     with trio.move_on_after(body.wait if reply.status == "pending" else 0):
         reply = await wait_for_reply(service, run_id, id)

@@ -192,7 +192,14 @@ async def signal_run(service: Service, run_id: str, body: SignalRequest, request
     if body.start is None:
         await service.submit(await with_run_id(service, signal))
     else:
-        await submit_with_start(service, signal, body.start.flow, body.start.params, wait_seconds=CLOSED_SECONDS)
+        await submit_with_start(
+            service,
+            signal,
+            body.start.flow,
+            body.start.params,
+            queueing=body.start.queueing,
+            wait_seconds=CLOSED_SECONDS,
+        )
 
 
 async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
