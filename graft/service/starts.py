@@ -293,13 +293,13 @@ class StartOperations:
         return has_answer(self._host.view, run, _answer_id(message))
 
     def _has_ended(self, run: Run) -> bool:
-        return self._host.engine.state.aliases.get(run.alias) != run.no
+        return self._host.engine.state.run_with_alias(run.alias) != run.no
 
     def _is_closed(self, run: Run, message: Message) -> bool:
         """Return whether a run is unfinished, and has closed the signal that a message is."""
         if message.is_request or self._has_ended(run):
             return False
-        return is_closed(self._host.engine.state.runs[run.no], message.name)
+        return is_closed(self._host.values.run(run.no), message.name)
 
 
 def _answer_id(message: Message) -> str:

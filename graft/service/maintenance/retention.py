@@ -128,8 +128,10 @@ class Pruner(MemberObserver):
 
     async def _remove(self, expired: Sequence[RunHead]) -> None:
         """Remove the runs, except any that were reopened, have notices or a running hook, or are awaited."""
-        awaited = self._host.engine.state.peer_calls
-        runs = [run for head in expired if head.no not in awaited and (run := self._host.view.run(head.no)) is not None]
+        is_awaited = self._host.engine.state.is_awaited
+        runs = [
+            run for head in expired if not is_awaited(head.no) and (run := self._host.view.run(head.no)) is not None
+        ]
         runs = [run for run in runs if not run.notices]
         numbers = set[int]()
         started_at = trio.current_time()

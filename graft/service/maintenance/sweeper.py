@@ -173,6 +173,8 @@ class Sweeper(MemberObserver):
             graph = self._host.view.plan(hash)
             unused.difference_update(() if graph is None else declared(graph))
         state = self._host.engine.state
+        if state.lanes:
+            return ()  # The calls of a shelved run may declare any of them.
         templates = (journal.templates for journals in state.journals.values() for journal in journals.values())
         for added in (*state.added.values(), *templates):
             for graph in added.values():

@@ -65,6 +65,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "number_of": lambda graft, run: graft.number_of(run),
     "output": lambda graft, run: graft.output(run, "value"),
     "progress": lambda graft, run: graft.progress(run),
+    "queues": lambda graft, run: graft.queues(graft.wall_time()),
     "resolve_alias": lambda graft, run: pytest.raises(UnknownRun, graft.resolve_alias, "cart"),  # noqa: RUF061
     "resources": lambda graft, run: graft.resources(),
     "run_ids": lambda graft, run: graft.run_ids(),
