@@ -41,7 +41,9 @@ REMEMBERED_ANOMALIES: Final = 10_000
 
 def unassessed_runs(host: Host) -> list[int]:
     """Return the finished runs whose `anomaly` hook may yet start. Some may have been removed or retried."""
-    return [int.from_bytes(number, "big") for _, number in host.view.scan("keys", *UNASSESSED)]
+    return [
+        int.from_bytes(number, "big") for _, number in host.view.pages("keys", *UNASSESSED, group=UNASSESSED[0][:8])
+    ]
 
 
 class AnomalyHooks:

@@ -86,7 +86,7 @@ def paused_runs(runs: Iterable[Run]) -> Iterator[InboxItem]:
 
 def noticed_runs(view: StateView, namespace: str | None) -> Iterator[Run]:
     """Yield a namespace's runs that have notices lazily, newest first."""
-    for _, number in view.pages("keys", *NOTICED, reverse=True):
+    for _, number in view.pages("keys", *NOTICED, group=NOTICED[0][:8], reverse=True):
         run = view.run(int.from_bytes(number, "big"))
         if run is not None and belongs_to(namespace, run.id):
             yield run
