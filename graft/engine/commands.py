@@ -399,6 +399,22 @@ class TimersDue(Command):
     last_wake: Annotated[tuple[int, int] | None, Since(14)] = None
 
 
+class ShelveRuns(Command):
+    """Take runs that only wait out of memory (`graft.engine.backlog.moves`). Other runs are skipped."""
+
+    tag = 140
+    since_version = 14
+    runs: tuple[int, ...]
+
+
+class WakeRuns(Command):
+    """Bring shelved runs back into memory, and fire their due timers before any of their steps can start."""
+
+    tag = 141
+    since_version = 14
+    runs: tuple[int, ...]
+
+
 class JobReport(NamedTuple):
     """An update of a `JobRecord`. A `doubt` is what the executor cannot confirm, and makes the step uncertain."""
 

@@ -29,6 +29,9 @@ from graft.engine import (
     uncertainty,
     write_back,
 )
+from graft.engine.backlog import moves
+from graft.engine.backlog import rows as backlog_rows
+from graft.engine.backlog.shelf import ReadFailed
 from graft.engine.census import Census, Group, Topic
 from graft.engine.commands import (
     FAIR_RULES,
@@ -91,6 +94,7 @@ from graft.engine.commands import (
     SetQuota,
     SetSchedules,
     SetStandbys,
+    ShelveRuns,
     StartRun,
     SucceedAttempts,
     Success,
@@ -99,6 +103,7 @@ from graft.engine.commands import (
     UnpauseRun,
     UpdateReceipts,
     UpgradeRun,
+    WakeRuns,
     as_settled,
 )
 from graft.engine.effects import Applied, CancelAttempt, Change, Decide, Effect, LazyChange, StartAttempt
@@ -172,7 +177,12 @@ class Engine:
 
     def wants(self, command: Command) -> list[Want]:
         """Return the data that must be loaded before `command` is applied."""
-        return required_loads(self.state, command)
+        s = self.state
+        loads = required_loads(s, command)
+        if not s.lanes:
+            return loads
+        # A shelved run must enter memory only by waking, which loads all its records.
+        return [want for want in loads if want.what not in ("run", "record") or not s.shelf.has(want.key)]
 
     def apply(self, index: int, command: Command) -> Applied:
         """Apply the committed command at log `index`, which must increase with each call."""
@@ -197,6 +207,8 @@ class Engine:
         s.begin()
         s.edit(s.meta)
         try:
+            if run_no and s.lanes:
+                moves.wake(s, run_no)
             rejection = section()
             while True:
                 scopes.run_agenda(s)
@@ -209,6 +221,8 @@ class Engine:
             run_counts.update(s)
         except (MemoryError, RecursionError):
             raise
+        except ReadFailed as failure:
+            raise failure.args[0] from None
         except Exception as error:
             if self.strict:
                 raise
@@ -220,10 +234,10 @@ class Engine:
 
     def _quarantine(self, run_no: int, reason: str) -> None:
         s = self.state
-        run = s.runs.get(run_no)
-        if run is not None and run.status not in FINAL:
+        if s.unfinished_run(run_no) is not None:
             s.begin()
-            pause_start.pause(s, run, INTERNAL, f"entry {s.index}: {reason}"[:500])
+            moves.wake(s, run_no)
+            pause_start.pause(s, s.runs[run_no], INTERNAL, f"entry {s.index}: {reason}"[:500])
             run_counts.update(s)
             s.commit()
 
@@ -345,6 +359,13 @@ class Engine:
                 self._fire_step(step, when, wall)
             scopes.run_agenda(s)
         return None
+
+    def _fire_overdue(self, run_no: int) -> None:
+        """Fire the timers that became due while a run was shelved."""
+        for is_wall in (False, True):
+            run = self.state.unfinished_run(run_no)
+            if run is not None and not run.paused:
+                self._fire(moves.due_timers(self.state, run, is_wall=is_wall), is_wall)
 
     def _fire_step(self, step: Step, when: int, wall: bool) -> None:
         s = self.state
@@ -532,14 +553,16 @@ class Engine:
         if s.meta.config is None or s.meta.config.max_runs <= 0:
             return False
         live = len(s.live_runs()) if s.meta.rules < FAIR_RULES else sum(flow.runs for flow in s.flows.values())
-        return s.meta.config.max_runs <= live - len(s.live_hooks)
+        return s.meta.config.max_runs <= live - len(s.live_hooks) - s.shelf.number(backlog_rows.ALL_HOOKS)
 
     # Loading
 
     def clear(self) -> None:
         """Discard the state before loading another."""
         self._census = Census()
+        source = self.state.shelf.source
         self.state, self.applied, self._rows = State(keep=self.state.keep), 0, ()
+        self.state.shelf.source = source
 
     def load_id(self, key: bytes, run_no: int) -> None:
         """Record which run has an id, or 0 if the id is free."""
@@ -548,7 +571,7 @@ class Engine:
     def load_recipient(self, run_no: int, data: bytes | None) -> None:
         """Load the record of a run that has accepted a message, until the next drain."""
         s = self.state
-        if data is not None and run_no not in s.runs and run_no not in s.removed:
+        if data is not None and run_no not in s.runs and run_no not in s.removed and not s.shelf.has(run_no):
             s.load([("runs", data)])
             s.dirty[s.runs[run_no]] = None
 
@@ -742,6 +765,10 @@ def _restart_timeouts(s: State, waits: list[Step]) -> None:
         answers.restart_timeouts(s, run_no)
 
 
+def _wakings(engine: Engine, command: WakeRuns) -> list[Section]:
+    return [(run_no, partial(engine._fire_overdue, run_no)) for run_no in command.runs]
+
+
 def _successes(engine: Engine, command: SucceedAttempts) -> list[Section]:
     engine._result = []
     by_run: dict[int, list[Success]] = {}
@@ -845,6 +872,8 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     SucceedAttempts: _successes,
     AppendChunks: _on_state(interaction.append_chunks),
     TimersDue: _due,
+    ShelveRuns: _on_state(moves.shelve),
+    WakeRuns: _wakings,
     ReportJobs: _report_jobs,
     ForgetJobs: _on_state(jobs.forget),
     CancelRun: _single_section(Engine._cancel),

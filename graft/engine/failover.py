@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from graft.engine import members, steps, suspects, uncertainty
+from graft.engine.backlog import rows
 from graft.engine.commands import (
     ChooseKeys,
     ClearRun,
@@ -41,7 +42,9 @@ KEYS_FIXED: Final = (
 
 
 def force(s: State, command: ForceFailover) -> list[Section]:
-    suspicions = [(run.no, partial(_suspect_run, s, run.no, command)) for run in s.live_runs()]
+    """Suspect every unfinished run. Shelved ones wake, so that the operator sees at once all that needs a review."""
+    runs = [*(run.no for run in s.live_runs()), *map(rows.run_of, s.shelf.index(rows.SHELVED))]
+    suspicions = [(no, partial(_suspect_run, s, no, command)) for no in sorted(runs)]
     return [(0, partial(_record_failover, s)), *suspicions]
 
 

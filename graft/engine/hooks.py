@@ -17,6 +17,7 @@ from functools import partial
 import msgspec
 
 from graft.engine import scopes, suspects
+from graft.engine.backlog import moves
 from graft.engine.commands import ReportAnomalies
 from graft.engine.records import NONE, Run, Step, anomaly_key, unassessed_key
 from graft.engine.scheduler import admission, shared_pools
@@ -69,6 +70,7 @@ def _payload(run: Run, step: Step | None) -> dict[str, object]:
 
 def report(s: State, command: ReportAnomalies) -> str | None:
     """Apply a report of anomalies, or return the reason for rejecting it."""
+    moves.wake(s, command.run_no)
     run = s.runs.get(command.run_no)
     if run is not None:
         s.edit(run)  # if it was loaded for this command, the next drain evicts it again

@@ -10,17 +10,19 @@ from collections.abc import Callable
 from typing import Final
 
 from graft.engine import run_counts, uncertainty
+from graft.engine.backlog import rows
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.operations import answers, key_choice, releases
-from graft.engine.records import NONE, UNDO, BufferedAnswer, Scope, Step, attempt_marker
-from graft.engine.scheduler.concurrency import is_held_by_caller, limit_of
+from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step, attempt_marker
+from graft.engine.scheduler.concurrency import is_held_by_caller
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
+from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.scheduler.placement import choose, pick
 from graft.engine.scheduler.pool_ledger import DeclarationIndex, wait_ms
 from graft.engine.scheduler.pools import has_capacity, is_as_declared
-from graft.engine.scheduler.shared_pools import strictest
+from graft.engine.scheduler.shared_pools import declarations_of, strictest
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scheduler.wait_index import group_of
 from graft.engine.state import BLOCKED, REFILL_TIMER, State
@@ -39,6 +41,29 @@ def check(s: State) -> None:
 
 def _live(s: State) -> list[Step]:
     return [step for step in s.steps.values() if step.status not in FINAL]
+
+
+def _shelved(s: State) -> list[Run]:
+    return [run for row in s.shelf.index(rows.SHELVED) if (run := s.shelf.record(rows.run_of(row))) is not None]
+
+
+def shelf_matches_records(s: State) -> None:
+    """Check the lanes, rows and counters of shelved runs, and that none of those runs is in memory."""
+    assert not any(run.shelved for run in s.runs.values()), "a shelved run is in memory"
+    sizes = Counter[str]()
+    firsts = Counter[str]()
+    counters = Counter[bytes]()
+    for run in _shelved(s):
+        assert run.shelved is not None, f"{run} is indexed as shelved"
+        assert run.no not in s.keys_of_run, f"the shelved {run} has records in memory"
+        assert all(s.shelf.has(run.no, prefix) for prefix in run.shelved.rows), f"{run} lacks a row"
+        assert not run.alias or s.run_with_alias(run.alias) == run.no, f"{run} has lost its alias"
+        sizes.update(run.shelved.lanes)
+        firsts[run.shelved.lanes[0]] += 1
+        counters.update(run.shelved.counters)
+    expected = {name: (size, firsts[name]) for name, size in sizes.items()}
+    assert expected == {name: (lane.size, lane.runs) for name, lane in s.lanes.items()}, "sizes of lanes"
+    assert all(s.shelf.number(counter) == count for counter, count in counters.items()), "counters of shelved runs"
 
 
 def scopes_count_their_live_steps(s: State) -> None:
@@ -199,7 +224,7 @@ def shared_pools_obey_every_run(s: State) -> None:
         assert {namespace_of(name) for name in declared} <= {namespace_of(run.name)}, f"{run} has a foreign pool"
     assert expected.runs == s.pool_declarations.runs, "index of shared pools"
     for name in expected.runs:
-        assert is_as_declared(s.pools.get(name), strictest(name, expected.of(name))), f"{name} has other limits"
+        assert is_as_declared(s.pools.get(name), strictest(name, declarations_of(s, name))), f"{name} has other limits"
 
 
 def concurrency_keys_match_records(s: State) -> None:
@@ -229,6 +254,8 @@ def concurrency_keys_match_records(s: State) -> None:
         bound = [owner for owner in owners if not s.runs[owner[0]].previous_plans]  # an upgrade never revokes a key
         assert len(bound) <= max(limit_of(s, name, owner) for owner in owners), f"too many hold {name}"
     for name in waiting:
+        if s.keys.shelved_head(name) is not None:
+            continue
         _, first = s.keys.queue.head(name)
         assert s.meta.is_behind or s.keys.held(name) >= limit_of(s, name, first), (
             f"{first} waits for {name}, which is free"
@@ -236,7 +263,7 @@ def concurrency_keys_match_records(s: State) -> None:
 
 
 def flows_count_their_runs(s: State) -> None:
-    runs = Counter(run.name for run in s.live_runs()) if s.meta.rules >= FAIR_RULES else {}
+    runs = Counter(run.name for run in (*s.live_runs(), *_shelved(s))) if s.meta.rules >= FAIR_RULES else {}
     assert runs == {flow.name: flow.runs for flow in s.flows.values()}, "live runs by flow"
 
 
@@ -379,11 +406,9 @@ def peers_are_indexed(s: State) -> None:
         if step.peer is not None and step.status not in FINAL:
             assert (step.peer.no, step.peer.topic, key) in calls, f"{step} is not indexed by its peer"
             calls.remove((step.peer.no, step.peer.topic, key))
-            peer = s.runs.get(step.peer.no)
+            peer = s.unfinished_run(step.peer.no)
             is_scanned = any(scan.group == group_of(step) for scan in s.meta.scans)
-            assert not step.awaits_peer or is_scanned or (peer is not None and peer.status not in FINAL), (
-                f"{step} missed an end"
-            )
+            assert not step.awaits_peer or is_scanned or peer is not None, f"{step} missed an end"
     assert not calls, "index of calls to other runs"
 
 
@@ -514,6 +539,7 @@ def app_runs_follow_their_releases(s: State) -> None:
 INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     scopes_count_their_live_steps,
     runs_end_with_their_root,
+    shelf_matches_records,
     nothing_outlives_its_scope,
     attempt_index_matches_records,
     blocked_index_matches_records,

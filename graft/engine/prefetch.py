@@ -66,8 +66,8 @@ def _parks_run(command: AttemptSettled) -> bool:
 
 
 def _live_alias(s: State, no: int) -> str:
-    run = s.runs.get(no)
-    return "" if run is None or run.status in FINAL else run.alias
+    run = s.unfinished_run(no)
+    return "" if run is None else run.alias
 
 
 def _recipients(s: State, keys: list[bytes]) -> list[Want]:

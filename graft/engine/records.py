@@ -293,11 +293,9 @@ class Shelving(NamedTuple):
     kind: str
     # The names of its lanes, in the order of `LANE_KINDS`.
     lanes: tuple[str, ...]
-    # The keys of its index rows and of the counters that include it (`graft.engine.backlog.rows`).
+    # Its index rows without their final run number, and the counters that include it (`graft.engine.backlog.rows`).
     rows: tuple[bytes, ...]
     counters: tuple[bytes, ...]
-    # The `Meta.clock_offset` that its `until` timers are based on.
-    clock_offset: int
 
 
 class Run(Record):
@@ -924,8 +922,8 @@ class Lane(NamedRecord):
     flow: str = ""
     kind: str = ""
     app: str = ""  # the stored name
-    # The queue line of a slot lane: the release, whether it is that of flow functions, and the pool claims.
     release: str = ""
+    # The queue line of a slot lane: whether it is that of flow functions, and its pool claims.
     is_function: bool = False
     uses: tuple[tuple[str, int], ...] = ()
     # The number of its runs. A run with parallel steps can be in several lanes.

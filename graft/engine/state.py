@@ -3,7 +3,8 @@
 Records are authoritative. Indexes are rebuilt from them on load and after a rollback, so behaviour must not depend on
 insertion order: sort an index before iterating over it.
 
-Finished records are evicted by the next drain (`graft.engine.write_back`).
+Finished records are evicted by the next drain (`graft.engine.write_back`). A shelved run is unfinished but
+absent too (`graft.engine.backlog.moves`), so use `State.unfinished_run` to tell whether another run has finished.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from graft.engine.backlog import rows as backlog_rows
-from graft.engine.backlog.shelf import Shelf
+from graft.engine.backlog.shelf import Shelf, Unwritten
 from graft.engine.commands import FAIR_RULES
 from graft.engine.effects import Change, Effect, Happened, HistoryEvent
 from graft.engine.graph import BlockGraph, PlanGraph, QueueLine, Requirements, level_in
@@ -73,7 +74,7 @@ from graft.ids import ScopeKey, StepKey
 from graft.namespaces import unqualified
 from graft.plan import Node, Retry
 from graft.plan.actions import GroupAction
-from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, release_of, slot_kind, split_app_base
+from graft.plan.apps import SCHEME, WHOLE_RELEASE_RULES, AppRelease, release_of, slot_kind, split_app_base
 from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
 from graft.statuses import FINAL, SIGNAL, UNPLACEABLE
@@ -118,6 +119,12 @@ def _set_membership(index: dict[_Key, set[_Item]], key: _Key, item: _Item, *, is
     items.discard(item)
     if not items:
         del index[key]
+
+
+def app_requirements(release: AppRelease, flow: str, *, is_function: bool) -> Requirements:
+    """Return what the function or the other steps of an app's flow require of a member."""
+    kind = slot_kind(release.app, release.release, is_function=is_function)
+    return Requirements(kind, (("flow", flow_of(unqualified(flow))),))
 
 
 class Listeners:
@@ -210,7 +217,7 @@ class State:
         self.pool_ledger = PoolLedger()
         self.pool_declarations = DeclarationIndex()
         self.has_type_limits = False
-        self.keys = KeyIndex()
+        self.keys = KeyIndex(self.shelf)
         self.listeners = Listeners(self._is_waiting)
         self.default_retry: Retry | None = None
         self.children: dict[ScopeKey, dict[int, None]] = {}  # live steps of a scope
@@ -228,6 +235,7 @@ class State:
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
         self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`Peer.is_owned`)
         self.superseded_runs: list[tuple[Run, str]] = []  # those to cancel for a call that needs their key, and why
+        self.leaving: list[Run] = []  # those that this section has shelved
         self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
         self._journal: list[tuple[Record, tuple[Any, ...] | None]] = []
         self._journals_before: dict[ScopeKey, Callable[[], Journal] | None] = {}  # each rebuilds one for a rollback
@@ -239,6 +247,7 @@ class State:
 
         # Changes not yet written back
         self.dirty: dict[Record, None] = {}
+        self.deletions: set[tuple[str, bytes]] = set()  # the table and key of each deleted record in `dirty`
         self.previewed: dict[Record, None] = {}
         self.writes: list[Change] = []
 
@@ -431,11 +440,11 @@ class State:
         run = self.runs[step.run]
         if run.base.startswith(SCHEME) and (own := release_of(run.name, run.base)) is not None:
             # The member only relays the attempt, so its labels, resources and location are irrelevant.
-            release = step.release if step.member else own.release
-            kind = slot_kind(own.app, release, is_function=is_function(self.node_of(step)))
+            release = AppRelease(own.app, step.release) if step.member else own
+            requirements = app_requirements(release, run.name, is_function=is_function(self.node_of(step)))
             if self.meta.rules < WHOLE_RELEASE_RULES:
-                return QueueLine(Requirements(kind), line.uses)
-            return QueueLine(Requirements(kind, (("flow", flow_of(unqualified(run.name))),)), line.uses)
+                return QueueLine(Requirements(requirements.kind), line.uses)
+            return QueueLine(requirements, line.uses)
         return line if step.affinity is None else line.bound_to(step.affinity)
 
     def retry_of(self, step: Step) -> Retry | None:
@@ -520,7 +529,7 @@ class State:
 
     def index_run(self, run: Run) -> None:
         """Update the indexes of live hooks, descendants and aliases after a run's status changed."""
-        is_live = run.status not in FINAL
+        is_live = run.status not in FINAL and run.shelved is None
         if run.caller:
             _set_membership(self.hooks, run.caller, run.no, is_member=is_live)
             if is_live:
@@ -645,6 +654,7 @@ class State:
         self._ids_before.clear()
         self.effects = []
         self.repaired_scopes.clear()
+        self.leaving.clear()
         self.event_time = None
         self._mark = len(self.writes), self.hash, len(self.calls), len(self.cancelled_calls), len(self.superseded_runs)
 
@@ -653,12 +663,20 @@ class State:
         assert not self.agenda, "the section has not ended"
         for record, _ in self._journal:
             self.dirty[record] = None
+            if record.deleted:
+                self.deletions.add((record.table, record.key()))
+        if (touched := self.shelf.touched) is not None:
+            for record, _ in self._journal:
+                if isinstance(record, (Run, Step)):
+                    touched[record.no if isinstance(record, Run) else record.run] = None
+        for run in self.leaving:
+            self._detach(run)
         for run_no, events in self._events.items():
             self._history.setdefault(run_no, []).extend(events)
         return self.effects
 
     def _append_history(self, run_no: int, events: tuple[HistoryEvent, ...]) -> Happened:
-        run = self.runs[run_no]
+        run = self.runs.get(run_no) or self.shelf.unwritten[run_no].run
         data = _pack((self.meta.clock, events))
         self.write("events", events_key(run_no, self.index), data)
         run.events = digest(run.events.to_bytes(8, "big") + data)
@@ -684,7 +702,14 @@ class State:
         del self.writes[written:], self.calls[called:], self.cancelled_calls[cancelled:]
         del self.superseded_runs[superseded:]
         self.agenda.clear()
+        self.shelf.forget_writes()
+        self.shelf.forget_heads()
+        for run in [run for run in self.runs.values() if run.shelved is not None]:
+            self._detach(run)
+        # A key whose waiters are all shelved is not found again by `reindex`.
+        freed = self.keys.freed
         self.reindex()
+        self.keys.freed.update(freed)
         if not self.queue.is_empty():
             self.dispatch_within(AFTER_FAILURE_MS)  # pools may have refilled since the last dispatch
 
@@ -722,20 +747,61 @@ class State:
         self.added.pop(no, None)
         self.journals.pop(no, None)
         self.listeners.forget(no)
-        assert run is None or run.status in FINAL, f"{run} was evicted while live"
+        assert run is None or run.status in FINAL or run.shelved, f"{run} was evicted while live"
         for key in self.keys_of_run.pop(no, ()):
             tables: tuple[dict[Any, Any], ...] = (self.steps,) if len(key) == 3 else (self.scopes, self.children)
             for table in tables:
                 table.pop(key, None)
 
+    def _detach(self, run: Run) -> None:
+        """Take the records of a shelved run out of the tables. The shelf holds them until the next drain."""
+        records: list[Scope | Step] = [*self.scopes_of_run(run.no), *self.steps_of_run(run.no)]
+        self.shelf.unwritten[run.no] = Unwritten(
+            run, records, self.added.get(run.no, {}), self.journals.get(run.no, {})
+        )
+        self.shelf.stale_timers += 2 * len(records)
+        self.evict_run(run.no)
+        for record in records:
+            self.unindex(record)
+
+    def drop_shelved(self) -> None:
+        """Free what shelved runs still hold after a drain. Their timers go once they may be half of all."""
+        self.shelf.unwritten.clear()
+        if 2 * self.shelf.stale_timers > len(self.timers) + len(self.wakes):
+            self.shelf.stale_timers = 0
+            for heap in (self.timers, self.wakes):
+                heap[:] = sorted({timer for timer in heap if not timer[1] or timer[1] in self.runs})
+
     # Loading
+
+    def attach(self, no: int) -> Run:
+        """Put all records of a shelved run into the tables. Call `index_woken` next."""
+        if (unwritten := self.shelf.unwritten.pop(no, None)) is not None:
+            for record in (unwritten.run, *unwritten.records):
+                self._index_record(record)
+            self.added[no] = unwritten.added
+            self.journals[no] = unwritten.journals
+        self.shelf.load(no)
+        return self.runs[no]
+
+    def index_woken(self, run: Run) -> None:
+        """Add one run to the indexes, as `reindex` does for all."""
+        for scope in self.scopes_of_run(run.no):
+            self.children[run.no, scope.no] = {}
+            if scope.deadline:
+                self.set_timer(scope.deadline, run.no, scope.no, NONE)
+        self._reindex_run(run)
+        self.index_run(run)
+        for step in self.steps_of_run(run.no):
+            if step.status not in FINAL:
+                self._reindex_step(step)
 
     def load(self, rows: Iterable[tuple[str, bytes]]) -> None:
         """Load `(table, value)` records. At start-up, call `reindex` afterwards.
 
         Records in memory and recent deletions are newer, so they take precedence. Rows of removed runs are ignored.
         """
-        deleted = {(record.table, record.key()) for record in self.dirty if record.deleted}
+        deleted = self.deletions
         for table, data in rows:
             record = decode_record(table, data)
             record.hash = record_hash(record, data)
@@ -764,7 +830,7 @@ class State:
 
     def reindex(self) -> None:
         self.queue, self.ledger, self.placement = FairQueue(), SlotLedger(), Placement(self.scopes)
-        self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(), 0
+        self.pool_ledger, self.keys, self.refill_at = PoolLedger(), KeyIndex(self.shelf), 0
         self.pool_declarations = DeclarationIndex()
         self.listeners = Listeners(self._is_waiting)
         self.has_type_limits = has_type_pools(self.pools)

@@ -25,12 +25,21 @@ def is_due(s: State) -> bool:
     return len(s.previewed) > MAX_PREVIEWED
 
 
+def _take_writes(s: State) -> list[Change]:
+    """Return the writes for the driver. From now on, its view shows them and the changed records."""
+    writes = s.writes
+    s.writes = []
+    s.deletions.clear()
+    s.shelf.forget_writes()
+    return writes
+
+
 def preview(s: State) -> tuple[list[Change], list[LazyChange]]:
     """Return the changes since the last preview or drain, without evicting anything.
 
     Each record is returned once, with a function that encodes its current value.
     """
-    changes, s.writes = s.writes, []
+    changes = _take_writes(s)
     lazy: list[LazyChange] = [] if s.previewed or not s.dirty else [(Meta.table, HASH_KEY, partial(_stored_hash, s))]
     lazy += [(record.table, record.key(), record.stored) for record in s.dirty if record not in s.previewed]
     s.previewed.update(s.dirty)
@@ -40,7 +49,7 @@ def preview(s: State) -> tuple[list[Change], list[LazyChange]]:
 
 def drain(s: State) -> list[Change]:
     """Encode all records changed since the last drain, and return them with the writes not yet previewed."""
-    changes, s.writes = s.writes, []
+    changes = _take_writes(s)
     records, total = s.previewed | s.dirty, s.hash
     for record in records:
         if record.deleted:
@@ -60,6 +69,7 @@ def drain(s: State) -> list[Change]:
         total += new_hash - record.hash
         record.hash = new_hash
     s.hash, s.previewed, s.dirty = total & MASK, {}, {}
+    s.drop_shelved()
     if len(s.plans) > s.max_plans:
         s.evict_plans()
     changes.append((Meta.table, HASH_KEY, _stored_hash(s)))

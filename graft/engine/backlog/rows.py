@@ -17,11 +17,11 @@ NUMBER_BYTES: Final = 8
 END: Final = b"\xff" * 48
 """A suffix that sorts after all rows with the same prefix."""
 
-HOLDER: Final = struct.Struct(">IIQ")
-"""A row of `key_holders`: scope, ordinal and run."""
+HOLDER: Final = struct.Struct(">II")
+"""The start of a row of `key_holders`: scope and ordinal."""
 
-WAITER: Final = struct.Struct(">QQIIQ")
-"""A row of `key_waiters`: position, the key's limit according to the waiter, scope, ordinal and run."""
+WAITER: Final = struct.Struct(">QQII")
+"""The start of a row of `key_waiters`: position, the key's limit according to the waiter, scope and ordinal."""
 
 _MAX_NUMBER: Final = (1 << 64) - 1
 
@@ -31,7 +31,7 @@ def _prefix(kind: str, name: str | int = "") -> bytes:
 
 
 SHELVED: Final = _prefix("shelved")
-"""The index of all shelved runs. They have no row in the `live` table, which is read at start-up."""
+"""The index of all shelved runs, with their weights as values. They are not in `live`, which is read at start-up."""
 
 # The indexes of each run's first timer in engine time, in wall time and on the system clock.
 ENGINE_TIMERS: Final = _prefix("engine timers")
@@ -103,6 +103,11 @@ def tenant_part(tenant: str) -> bytes:
 
 def topic_part(topic: int) -> bytes:
     return number_part(topic & _MAX_NUMBER)
+
+
+def time_of(row: bytes) -> int:
+    """Return the time in a row of an index of timers."""
+    return int.from_bytes(row[:NUMBER_BYTES], "big")
 
 
 def run_of(row: bytes) -> int:

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from graft.engine.backlog import rows
 from graft.engine.effects import Change
 from graft.engine.graph import PlanGraph
 from graft.engine.journal import Journal
 from graft.engine.records import Run, Scope, Step, decode_record, run_key
+
+MAX_HEADS: Final = 4096
 
 
 class Source(Protocol):
@@ -49,6 +51,11 @@ class Shelf:
     def __init__(self, writes: Callable[[], list[Change]], is_used: Callable[[], bool]) -> None:
         self.source: Source | None = None
         self.unwritten: dict[int, Unwritten] = {}
+        # On a leader with many runs: those that have changed since its policy examined them.
+        self.touched: dict[int, None] | None = None
+        # At most this many timers in memory belong to runs that were shelved.
+        self.stale_timers = 0
+        self._heads: dict[tuple[bytes, bytes], bytes | None] = {}
         self._writes = writes
         self._is_used = is_used
         self.forget_writes()
@@ -57,6 +64,10 @@ class Shelf:
         """Start over, after the engine's writes were handed to the driver or rolled back."""
         self._pending: dict[bytes, dict[bytes, bytes | None]] = {}
         self._seen = 0
+
+    def forget_heads(self) -> None:
+        """Empty the cache of `first`, after an index has changed."""
+        self._heads.clear()
 
     def _pending_under(self, key: bytes) -> dict[bytes, bytes | None]:
         """Return the latest writes that share a key's prefix."""
@@ -101,8 +112,17 @@ class Shelf:
         except Exception as error:
             raise ReadFailed(error) from error
 
-    def first(self, prefix: bytes) -> bytes | None:
-        return next(self.index(prefix), None)
+    def first(self, prefix: bytes, start: bytes = b"") -> bytes | None:
+        """Return the first row of `index`. It is cached, since the leader asks after every entry."""
+        if (prefix, start) not in self._heads:
+            if len(self._heads) >= MAX_HEADS:
+                self.forget_heads()
+            self._heads[prefix, start] = next(self.index(prefix, start), None)
+        return self._heads[prefix, start]
+
+    def weight(self, run: int) -> int:
+        """Return the `Waits.weight` of a shelved run."""
+        return self.number(rows.SHELVED + run_key(run))
 
     def record(self, no: int) -> Run | None:
         """Return the record of a run if it is shelved. It must not be edited."""

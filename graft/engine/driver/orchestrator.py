@@ -44,6 +44,7 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.attempts import Attempts
+from graft.engine.driver.backlog import Backlog
 from graft.engine.driver.decisions import Decisions
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MAX_RESULT_BYTES, Capacity, MemberEnvironment
@@ -128,6 +129,7 @@ class Orchestrator:
         self.assigner = Assigner(self.engine, self.view, self.values, self.paths, decider, self.limits)
         self.attempts = Attempts(environment, self.engine, self.assigner, self.time)
         self._announcement = LeaderAnnouncement(self.member, self.engine, self.time)
+        self.backlog = Backlog(self.engine, self.time, environment.flow_clock)
         self._loader = Loader(self.engine, self.view)
         self._loader.load(environment.store)
 
@@ -162,6 +164,7 @@ class Orchestrator:
         self.engine.clear()
         self.values.clear()
         self._loader.load(self._store)
+        self.backlog.reset()
         return [*self.attempts.reconcile(), *self.attempts.submit(), ReportReplaced()]
 
     # Leadership
@@ -171,30 +174,47 @@ class Orchestrator:
         self.time.start_term()
         self.decisions.start_term()
         self.scheduler.start_term()
+        self.backlog.reset()
         self._announcement.start_term()
 
     def end_term(self) -> None:
         self.time.end_term()
         self.decisions.end_term()
+        self.backlog.reset()
 
     def poll(self) -> list[Order]:
         """Do one time slice of the leader's work."""
         if not self.time.leads:
             return []
-        return [*self._announcement.poll(), *self.decisions.poll(), *self.time.poll(), *self.scheduler.poll()]
+        return [
+            *self._announcement.poll(),
+            *self.decisions.poll(),
+            *self.time.poll(),
+            *self.scheduler.poll(),
+            *self.backlog.poll(),
+        ]
 
     @property
     def has_more(self) -> bool:
         """True if `poll` has work to do now."""
         return self.time.leads and (
-            self.decisions.has_more or self.time.has_more or self.scheduler.has_more or self._announcement.has_more
+            self.decisions.has_more
+            or self.time.has_more
+            or self.scheduler.has_more
+            or self._announcement.has_more
+            or self.backlog.has_more
         )
 
     def next_deadline(self) -> float:
         """Return the monotonic time of the next poll, or infinity on a follower."""
         if not self.time.leads:
             return math.inf
-        return min(self.decisions.next_deadline, self.time.next_deadline(), self.scheduler.next_deadline)
+        return min(
+            self.decisions.next_deadline,
+            self.time.next_deadline(),
+            self.scheduler.next_deadline,
+            self.backlog.next_deadline,
+        )
 
     # Serving
 

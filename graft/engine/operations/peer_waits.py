@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from graft.engine import batches, steps
+from graft.engine.backlog import moves
 from graft.engine.effects import Announced
 from graft.engine.records import NONE, REOPEN_TOPIC, ClosedSignal, Run, Step
 from graft.engine.scheduler.wait_index import peer_group
@@ -17,11 +18,13 @@ from graft.engine.state import State
 
 def wake(s: State, run: Run, topics: Iterable[int] | None = None) -> None:
     """Make the steps ready that wait for these topics of a run, or for any."""
+    topics = None if topics is None else set(topics)
+    moves.wake_callers(s, run.no, topics)
     by_topic = s.peer_calls.get(run.no)
     if by_topic is None:
         return
     waiters: list[Step] = []
-    for topic in sorted(by_topic if topics is None else set(topics)):
+    for topic in sorted(by_topic if topics is None else topics):
         waiters += batches.start_scan(s, peer_group(run.no, topic))
     for step in sorted(waiters, key=steps.key_of):
         wake_step(s, step)
@@ -40,6 +43,7 @@ def requests_changed(s: State, run: Run, numbers: Iterable[int] | None = None) -
     s.edit(run)
     run.replies += 1
     if numbers is None:
+        moves.wake_callers(s, run.no, None)
         numbers = [topic for topic in s.peer_calls.get(run.no, ()) if topic > 0]
     wake(s, run, numbers)
 

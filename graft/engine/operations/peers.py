@@ -17,6 +17,7 @@ import msgspec
 from attrs import evolve
 
 from graft.engine import errors, steps, suspects
+from graft.engine.backlog import moves
 from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerStart, RetryRun, StartRun
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, joint_retries, removal
@@ -113,6 +114,8 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     if command.retry is not None:
         _retry(s, step, peer, retry_command(peer, command), handlers)
         return None
+    if command.message is not None or command.cancel is not None:
+        moves.wake(s, peer.no)
     seen = command.seen
     if command.start is not None:
         peer = _start(s, step, peer, command, handlers)
@@ -160,8 +163,8 @@ def _conflict(s: State, step: Step, title: str, hint: str = "", failure: PeerFai
 
 def _wait(s: State, step: Step, peer: Peer, seen: int) -> None:
     """Have a step wait, unless its topic has had news since the leader looked."""
-    run = s.runs.get(peer.no)
-    if run is None or run.status in FINAL or not _is_unchanged(run, peer.topic, seen):
+    run = s.unfinished_run(peer.no)
+    if run is None or not _is_unchanged(run, peer.topic, seen):
         _ask_again(s, step)
     else:
         s.move(step, "wait", PEER + unqualified(peer.id))
@@ -181,7 +184,7 @@ def _start(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handle
     start = command.start
     assert start is not None
     origin = starter.origin or starter.no
-    if len(s.descendants.get(origin, ())) >= start.max_descendants:
+    if s.count_descendants(origin) >= start.max_descendants:
         title = f"the run was not started: {start.max_descendants} unfinished runs descend from one outside start"
         hint = f"await some of them first, or raise the setting `engine.max_descendants` ({DESCENDANTS_VARIABLE})"
         _conflict(s, step, title, hint)
@@ -283,6 +286,6 @@ def _retry(s: State, step: Step, peer: Peer, command: RetryRun, handlers: Handle
 def cancel_owned(s: State, step: Step) -> None:
     """Cancel the run of a cancelled `arun`."""
     assert step.peer is not None, f"{step} has no peer"
-    run = s.runs.get(step.peer.no)
-    if run is not None and run.status not in FINAL:
+    moves.wake(s, step.peer.no)
+    if (run := s.unfinished_run(step.peer.no)) is not None:
         admission.stop(s, run, CANCELLED_WITH_CALL + unqualified(s.run_of(step).id))

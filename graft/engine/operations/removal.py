@@ -27,7 +27,7 @@ def remove(s: State, command: RemoveRuns) -> list[int]:
         run = s.runs.get(no)
         if run is None or run.status not in FINAL:
             continue
-        is_needed = no in s.hooks or no in pinned or no in s.peer_calls or bool(run.passing)
+        is_needed = s.has_live_hooks(no) or no in pinned or s.is_awaited(no) or bool(run.passing)
         if run.generation == generation and not is_needed:
             _remove(s, run)
             removed.append(no)

@@ -48,7 +48,8 @@ def check_start(s: State, command: StartRun) -> tuple[str, int] | None:
             return DELIVERED, recipient
     if (held := s.alias_holds.get(command.alias)) is not None:
         return _describe_hold(held), held.run
-    return (TAKEN, s.aliases[command.alias]) if command.alias in s.aliases else None
+    holder = s.run_with_alias(command.alias)
+    return (TAKEN, holder) if holder else None
 
 
 def left_unread_by(s: State, alias: str, id: str) -> Run | None:
@@ -64,10 +65,10 @@ def check_reopen(s: State, run: Run) -> str | None:
     held = s.alias_holds.get(run.alias)
     if held is not None and (held.is_passing or held.run != run.no):
         return _describe_hold(held)
-    if run.alias not in s.aliases:
+    holder = s.unfinished_run(s.run_with_alias(run.alias))
+    if holder is None:
         return None
-    holder = unqualified(s.runs[s.aliases[run.alias]].id)
-    return f"its alias `{unqualified(run.alias)}` now belongs to run {holder}, {HELD}"
+    return f"its alias `{unqualified(run.alias)}` now belongs to run {unqualified(holder.id)}, {HELD}"
 
 
 def take(s: State, run: Run) -> None:

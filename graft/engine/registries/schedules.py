@@ -137,7 +137,7 @@ def overlap_of(schedule: Schedule, *, is_backfill: bool) -> Concurrency:
 
 def is_full(s: State, schedule: Schedule, *, is_backfill: bool) -> bool:
     """Return whether the schedule's queue is full, in which case the leader retries later."""
-    waiting = s.keys.queue.count(schedule_key(schedule.name))
+    waiting = s.keys.count_waiting(schedule_key(schedule.name))
     return overlap_of(schedule, is_backfill=is_backfill) == QUEUE and waiting >= MAX_WAITING
 
 

@@ -21,6 +21,7 @@ from graft.engine.registries import aliases, quotas
 from graft.engine.scheduler import concurrency, fairness, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
+from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
@@ -168,7 +169,7 @@ def check_reopen(s: State, run: Run, from_step: tuple[int, int] | None = None) -
         if step.child != NONE and not step.earlier and not _precedes_restart(s, step):
             owners += [(key, steps.key_of(step)) for key in step.keys]
     for key, owner in owners:
-        if s.keys.held(key) >= concurrency.limit_of(s, key, owner):
+        if s.keys.held(key) >= limit_of(s, key, owner):
             return f"{concurrency.describe_holders(s, key)}: {KEY_HELD}"
     return None
 
@@ -189,7 +190,7 @@ def sections(s: State) -> Iterator[tuple[int, Callable[[], None]]]:
                 yield run.no, partial(stop, s, run, reason)
         elif (owner := concurrency.next_owner(s)) is not None:
             if batches.is_full(s, admitted):
-                yield 0, partial(batches.defer, s)
+                yield 0, partial(concurrency.defer_admissions, s)
                 return
             admitted += 1
             yield owner[0], partial(_admit, s, owner)

@@ -17,22 +17,23 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from graft.engine import errors, steps
+from graft.engine import batches, errors, steps
+from graft.engine.backlog import moves
 from graft.engine.commands import Decision
-from graft.engine.graph import BlockGraph, is_task, needs_decision
-from graft.engine.records import NONE, Run, Step, schedule_key
+from graft.engine.graph import is_task, needs_decision
+from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key
+from graft.engine.scheduler.key_limits import called_flow, limit_of
 from graft.engine.state import State
 from graft.plan import Concurrency
 
 PROCEED: Final = "proceed"
 WAIT: Final = "wait"
-UNLIMITED: Final = 1 << 32
 
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:
     """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
-    waiting = s.keys.queue.count(key)
+    waiting = s.keys.count_waiting(key)
     if not waiting and s.keys.held(key) < policy.limit:
         return PROCEED
     if policy.when_full == "reject":
@@ -44,15 +45,17 @@ def check_key(s: State, key: str, policy: Concurrency) -> str:
 
 def describe_holders(s: State, key: str) -> str:
     """Describe the holders of a key."""
-    runs = sorted({owner[0] for owner in s.keys.holders.get(key, ())})
+    runs = sorted({owner[0] for owner in s.keys.all_holders(key)})
     more = f" and {len(runs) - 1} more" if len(runs) > 1 else ""
-    return f"run {s.runs[runs[0]].id}{more} has the key `{key}`" if runs else f"others wait for the key `{key}`"
+    first = s.unfinished_run(runs[0]) if runs else None
+    return f"run {first.id}{more} has the key `{key}`" if first else f"others wait for the key `{key}`"
 
 
 def superseded(s: State, key: str, policy: Concurrency) -> list[Run | Step]:
     """Return the holders, then waiters, to cancel for a newcomer, oldest first, ignoring those that are stopping."""
     if policy.when_full != "cancel_running":
         return []
+    moves.wake_key_owners(s, key)
     holders = [record_of(s, owner) for owner in sorted(s.keys.holders.get(key, ()))]
     active = [holder for holder in holders if holder.status != "cancelling"]
     if any(isinstance(holder, Step) and holder.is_flow_key and holder.concurrency_key == key for holder in active):
@@ -73,38 +76,33 @@ def replaced_by(s: State, run: int) -> str:
     return f"a later one took its place{suffix}: `cancel_running`"
 
 
-def limit_of(s: State, key: str, owner: Owner) -> int:
-    """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1, except in a backfill."""
-    run, scope, ordinal = owner
-    if key == schedule_key(s.runs[run].schedule, s.runs[run].backfill):
-        return s.runs[run].backfill or 1
-    policy = s.plans[s.runs[run].plan].plan.root.concurrency
-    if ordinal != NONE:
-        step = s.steps[run, scope, ordinal]
-        policy = s.node_of(step).concurrency
-        if step.is_flow_key and key == step.concurrency_key:
-            policy = called_flow(s, step).block.concurrency
-    return UNLIMITED if policy is None else policy.limit  # an upgrade removed the limit
-
-
-def called_flow(s: State, call: Step) -> BlockGraph:
-    """Return the block of the sub-flow that an async flow calls."""
-    template = s.template_of(call)
-    block = s.node_of(call).action.opens()
-    assert template is not None, f"{call} is not a call"
-    assert block is not None, f"{call} calls no flow"
-    return template[1].blocks[block]
-
-
 def next_owner(s: State) -> Owner | None:
     """Return a waiter that can acquire a released key, if any."""
     for key in sorted(s.keys.freed):  # the set and its order differ after a restart
-        if s.keys.queue.has_line(key):
-            _, owner = s.keys.queue.head(key)
-            if s.keys.held(key) < limit_of(s, key, owner):
-                return owner
+        if (owner := _admissible(s, key)) is not None:
+            return owner
         del s.keys.freed[key]
     return None
+
+
+def _admissible(s: State, key: str) -> Owner | None:
+    """Return the first waiter of a key, in memory or shelved, if it can acquire the key now."""
+    if (shelved := s.keys.shelved_head(key)) is not None:
+        owner, limit = shelved
+    elif s.keys.queue.has_line(key):
+        _, owner = s.keys.queue.head(key)
+        limit = limit_of(s, key, owner)
+    else:
+        return None
+    return owner if s.keys.held(key) < limit else None
+
+
+def defer_admissions(s: State) -> None:
+    """Leave the free keys to a later entry. Their first waiters wake, so that a restarted member finds them too."""
+    for key in sorted(s.keys.freed) if s.lanes else ():
+        if (owner := _admissible(s, key)) is not None:
+            moves.wake(s, owner[0])
+    batches.defer(s)
 
 
 # Steps

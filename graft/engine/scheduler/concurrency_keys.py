@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from graft.engine.backlog import rows
+from graft.engine.backlog.shelf import Shelf
 from graft.engine.records import NONE
 from graft.engine.scheduler.queue import ReadyQueue
 from graft.ids import StepKey
@@ -20,9 +22,13 @@ def flow_key(flow: str, key: str) -> str:
 
 
 class KeyIndex:
-    """Holders and waiters by key. `freed` lists the keys whose next waiter may now be admissible."""
+    """Holders and waiters by key. `freed` lists the keys whose next waiter may now be admissible.
 
-    def __init__(self) -> None:
+    `holders` and `queue` have only the runs in memory. The counts include shelved ones.
+    """
+
+    def __init__(self, shelf: Shelf) -> None:
+        self._shelf = shelf
         self.holders: dict[str, dict[Owner, None]] = {}
         self.queue: ReadyQueue[str, Owner] = ReadyQueue()
         self.freed: dict[str, None] = {}
@@ -45,8 +51,29 @@ class KeyIndex:
         self.freed[key] = None
 
     def held(self, key: str) -> int:
-        return len(self.holders.get(key, ()))
+        return len(self.holders.get(key, ())) + self._shelf.number(rows.holder_count(key))
+
+    def count_waiting(self, key: str) -> int:
+        return self.queue.count(key) + self._shelf.number(rows.waiter_count(key))
+
+    def all_holders(self, key: str) -> list[Owner]:
+        """Return the holders in order, including shelved ones."""
+        holders = list(self.holders.get(key, ()))
+        for row in self._shelf.index(rows.key_holders(key)):
+            scope, ordinal = rows.HOLDER.unpack_from(row)
+            holders.append((rows.run_of(row), scope, ordinal))
+        return sorted(holders)
+
+    def shelved_head(self, key: str) -> tuple[Owner, int] | None:
+        """Return the first waiter and the key's limit according to it, if that waiter is shelved."""
+        row = self._shelf.first(rows.key_waiters(key)) if self._shelf.number(rows.waiter_count(key)) else None
+        if row is None:
+            return None
+        position, limit, scope, ordinal = rows.WAITER.unpack_from(row)
+        if self.queue.has_line(key) and self.queue.head(key)[0] < position:
+            return None
+        return (rows.run_of(row), scope, ordinal), limit
 
     def waiting(self, key: str) -> list[Owner]:
-        """Return the waiters in order."""
+        """Return the waiters in memory, in order."""
         return [owner for _, owner in sorted(self.queue.waiting(key))]

@@ -103,7 +103,7 @@ def is_shared_in_use(s: State, name: str) -> bool:
     """Return whether a pool is shared, and an unfinished run declares it or its rate limit has yet to recover."""
     if not has_prefix(unqualified(name), SHARED_PREFIX):
         return False
-    return name in s.pool_declarations.runs or debt(s.pools[name], s.meta.now) > 0
+    return name in s.pool_declarations.runs or bool(s.pools[name].shelved) or debt(s.pools[name], s.meta.now) > 0
 
 
 def cluster_pools_match(s: State, pools: Iterable[DeclaredPool]) -> bool:

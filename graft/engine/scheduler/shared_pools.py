@@ -56,9 +56,15 @@ def leave(s: State, run: Run) -> None:
     _update_pools(s, run)
 
 
+def declarations_of(s: State, name: str) -> list[PoolDeclaration]:
+    """Return the distinct declarations of a pool among all unfinished runs, sorted."""
+    shelved = s.pools[name].shelved if name in s.pools else ()
+    return sorted({*s.pool_declarations.of(name), *(entry.declaration for entry in shelved)})
+
+
 def _update_pools(s: State, run: Run) -> None:
     for name in sorted({declaration.pool for declaration in run.shared_pools}):
-        declarations = s.pool_declarations.of(name)
+        declarations = declarations_of(s, name)
         if declarations:
             pools.declare(s, [(name, strictest(name, declarations))])
         else:

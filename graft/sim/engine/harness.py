@@ -313,7 +313,7 @@ class EngineHarness:
         state = self.engine.state
         called, expected, waits = Counter[tuple[int, str]](), Counter[tuple[int, str]](), Counter[tuple[int, str]]()
         for happened in reports:
-            run = state.runs[happened.run]
+            run = state.runs.get(happened.run) or state.shelf.unwritten[happened.run].run
             if run.caller and run.no >= next_run:
                 called[run.caller, run.name.rpartition(".")[2]] += 1
             for scope, ordinal, status, reason, _ in happened.events:
@@ -695,9 +695,35 @@ def _fields_of(stored: dict[tuple[str, bytes], bytes], scope: Any) -> tuple[Stat
     return block.block.state if scope.kind == "body" and block.role == "body" else ()
 
 
+class StoredRows:
+    """The `graft.engine.backlog.shelf.Source` of an engine whose store is a dict."""
+
+    def __init__(self, engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None:
+        self._engine = engine
+        self._stored = stored
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self._stored.get((table, key))
+
+    def index(self, prefix: bytes, start: bytes) -> Iterator[bytes]:
+        rows = (key[len(prefix) :] for table, key in self._stored if table == "keys" and key.startswith(prefix))
+        return iter(sorted(row for row in rows if row >= start))
+
+    def load_run(self, run: int) -> None:
+        prefix = run_key(run)
+        keys = sorted(at for at in self._stored if at[1][:8] == prefix and at[0] in ("runs", "scopes", "steps"))
+        self._engine.load((at[0], self._stored[at]) for at in keys)
+        record = self._engine.state.runs.get(run)
+        for hash in () if record is None else (record.plan, *record.previous_plans):
+            if hash not in self._engine.state.plans:
+                self._engine.load_plan(read_plan(self._stored["plans", bytes.fromhex(hash)], hash))
+        load_added(self._engine, self._stored)
+
+
 def load(stored: dict[tuple[str, bytes], bytes], applied: int, *, final: bool = False) -> Engine:
     """Load an engine as a process would. With `final`, include finished runs."""
     engine = Engine(strict=True, keep=final)
+    engine.state.shelf.source = StoredRows(engine, stored)
     for (table, key), value in stored.items():
         if table == "plans":
             engine.load_plan(read_plan(value, key.hex()))
@@ -733,6 +759,7 @@ def load_added(engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None:
 
 def load_and_apply(engine: Engine, stored: dict[tuple[str, bytes], bytes], index: int, command: Command) -> Applied:
     """Load the records that a command needs, then apply it, as the driver does."""
+    engine.state.shelf.source = StoredRows(engine, stored)
     for want in engine.wants(command):
         if want.what == "id":
             # A run id that is not drained yet is still in the engine's memory, so the store is right here.
@@ -768,11 +795,5 @@ def load_and_apply(engine: Engine, stored: dict[tuple[str, bytes], bytes], index
             store(engine, stored)
             engine.load_rows([("meta", key, stored["meta", key]) for key in want.key if ("meta", key) in stored])
         elif ("runs", run_key(want.key)) in stored:
-            key = run_key(want.key)
-            engine.load(
-                (table, value)
-                for (table, at), value in sorted(stored.items())
-                if table in ("runs", "scopes", "steps") and at[:8] == key
-            )
-            load_added(engine, stored)
+            StoredRows(engine, stored).load_run(want.key)
     return engine.apply(index, command)

@@ -15,7 +15,7 @@ from graft.engine import Applied, CancelAttempt, Decide, Happened, StartAttempt
 from graft.engine.commands import AttemptSettled, Command, Decided, Decision
 from graft.engine.graph import constant_key, constant_priority, is_item, needs_decision, plan_graph
 from graft.engine.records import NONE, UNDO, Scope
-from graft.engine.scheduler.concurrency import called_flow
+from graft.engine.scheduler.key_limits import called_flow
 from graft.engine.shared_state import flow_scope
 from graft.ids import KeyParts, StepKey
 from graft.plan import Concurrency, ErrorRecord, Node, Plan, encode

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -33,14 +33,15 @@ class Loader:
 
     def __init__(self, engine: Engine, view: StateView) -> None:
         self._engine, self._view = engine, view
+        engine.state.shelf.source = self
 
     def load(self, store: Reader) -> None:
-        """Load all live records."""
+        """Load all live records, except those of shelved runs."""
         engine = self._engine
         engine.load(("members", data) for _, data in store.scan("members"))
         meta_rows = (*store.scan("meta", stop=RESULTS[0]), *store.scan("meta", RESULTS[1]))
         engine.load(("meta", data) for key, data in meta_rows if key != HASH_KEY)
-        for first, last in consecutive_ranges(self._view.live_runs()):
+        for first, last in consecutive_ranges(self._view.resident_runs()):
             self._load_runs(first, last)
         engine.load_removed(self._view.removed_runs())
         stored = store.get("meta", HASH_KEY)
@@ -60,11 +61,29 @@ class Loader:
             self._LOADERS[request.what](self, request.key)
         return self._engine.apply(index, command)
 
+    # The `graft.engine.backlog.shelf.Source` of the engine
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self._view.get(table, key)
+
+    def index(self, prefix: bytes, start: bytes) -> Iterator[bytes]:
+        return self._view.index(prefix, start)
+
+    def load_run(self, run: int) -> None:
+        self._load_runs(run, run)
+
+    # Loads
+
     def _load_runs(self, first: int, last: int) -> None:
         """Load the records and plans of a range of runs."""
         state = self._engine.state
         for table in ("runs", "scopes", "steps"):
-            self._engine.load((table, data) for _, data in self._view.scan(table, run_key(first), run_key(last + 1)))
+            if first == last:
+                # Unlike `scan`, this skips the pending changes of other runs.
+                rows = self._view.scan_run(table, first)
+            else:
+                rows = self._view.scan(table, run_key(first), run_key(last + 1))
+            self._engine.load((table, data) for _, data in rows)
         for run in range(first, last + 1):
             record = state.runs.get(run)
             if record is None:
@@ -73,7 +92,7 @@ class Loader:
                 if record.plan_at(number) not in state.plans:
                     self._engine.load_plan(self._view.plan_of(record, number))
             for scope in state.scopes_of_run(run):
-                if scope.added or (scope.template and scope.no not in state.added.get(run, ())):
+                if (scope.added or scope.template) and scope.no not in state.added.get(run, ()):
                     self._engine.load_added(scope, self._view.added_plan(run, scope.no))
                 if scope.history is not None and scope.no not in state.journals.get(run, ()):
                     self._engine.load_journal(scope, self._view.read_journal(scope))

@@ -1,0 +1,79 @@
+"""What a run waits for, if it does nothing else."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from graft.engine.graph import Uses
+from graft.engine.records import NONE, Run, Scope, Step
+from graft.engine.state import State
+from graft.plan.calls import is_function
+from graft.statuses import SIGNAL
+
+
+class Line(NamedTuple):
+    """One thing to wait for. With a flow and a release, it identifies a `Lane`, which has the same fields."""
+
+    kind: str
+    is_function: bool = False
+    uses: Uses = ()
+
+
+class Waits(NamedTuple):
+    """The unfinished parts of a run that only waits."""
+
+    # The highest priority of its steps in each line.
+    lines: dict[Line, int]
+    scopes: list[Scope]
+    steps: list[Step]
+
+    @property
+    def weight(self) -> int:
+        """An estimate of the rows that moving the run reads or writes."""
+        return len(self.steps) + sum(scope.history.length for scope in self.scopes if scope.history is not None)
+
+    def engine_timers(self) -> list[int]:
+        times = [scope.deadline for scope in self.scopes]
+        times += [time for step in self.steps for time in (step.due, step.deadline)]
+        return [time for time in times if time]
+
+
+def waits_of(s: State, run: Run) -> Waits | None:
+    """Return what a run in memory waits for, or None if it must stay there.
+
+    That is the case while it works or cleans up, and while it needs an operator, who finds it through the inbox.
+    """
+    if run.status not in ("queued", "running") or run.paused or run.running_steps or not s.release_name(run):
+        return None
+    waits = Waits({}, [s.scopes[run.no, 0]], [])
+    if run.status == "queued":
+        waits.lines[Line("delay" if run.due_wall else "key")] = 0
+        return waits
+    for scope in waits.scopes:
+        if scope.status != "running" or scope.parking is not None or scope.of != NONE:
+            return None
+        for step in s.live_children(scope):
+            waits.steps.append(step)
+            if step.status == "running" and s.is_open(step):
+                waits.scopes.append(s.scopes[run.no, step.child])
+            elif (line := _line_of(s, step)) is not None:
+                waits.lines[line] = max(step.priority, waits.lines.get(line, step.priority))
+            elif not (step.is_suspended or (step.status == "pending" and step.peer is None)):
+                return None
+    return waits if waits.lines else None
+
+
+def _line_of(s: State, step: Step) -> Line | None:
+    if step.status == "queued" and step.concurrency_key and not step.holds_key:
+        return Line("key")
+    if step.status == "queued" or s.is_stranded(step):
+        return Line("slot", is_function(s.node_of(step)), s.line_of(step).uses)
+    if step.status == "backing_off":
+        return Line("retry")
+    if step.awaits_peer:
+        return Line("run")
+    if step.awaits_answer:
+        # A registration restarts the timeouts that a forced failover has suspended, but only those in memory.
+        is_suspended = not step.wake and s.node_of(step).timeout_ms is not None
+        return Line("message") if step.reason.startswith(SIGNAL) and not is_suspended else None
+    return Line("timer") if step.status == "waiting" and step.is_timed else None

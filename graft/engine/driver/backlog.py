@@ -1,0 +1,73 @@
+"""The leader's proposals to shelve and wake runs (`graft.engine.backlog.policy`)."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+
+from graft.engine import Applied, Engine
+from graft.engine.backlog import policy
+from graft.engine.driver.engine_time import RETRY_SECONDS, EngineTime
+from graft.engine.driver.orders import Order, ProposeCommand
+from graft.interfaces import Clock
+
+
+class Backlog:
+    """The driver of a policy, with one round of commands in flight."""
+
+    def __init__(self, engine: Engine, time: EngineTime, clock: Clock) -> None:
+        self._engine = engine
+        self._time = time
+        self._clock = clock
+        # True while the store is too full for runs to continue (`graft.service.maintenance.store_space`).
+        self.is_stopped = False
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all choices, at the start or the end of a term."""
+        self._policy = policy.Policy(self._engine.state, policy.WINDOW)
+        self._in_flight: set[int] = set()
+        # The last entry that was applied before the latest round, or -1 if another round is needed in any case.
+        self._seen = -1
+        self._not_before = -math.inf
+        self._due_at = math.inf
+
+    @property
+    def has_more(self) -> bool:
+        return self._policy.is_needed and self.next_deadline <= self._clock.monotonic()
+
+    @property
+    def next_deadline(self) -> float:
+        """The monotonic time of the next round."""
+        if self._in_flight or not self._policy.is_needed:
+            return math.inf
+        return self._due_at if self._seen == self._engine.applied else self._clock.monotonic()
+
+    def poll(self) -> list[Order]:
+        now = self._clock.monotonic()
+        if self._in_flight or not self._policy.is_needed:
+            return []
+        if self.is_stopped:
+            self._not_before = now + policy.REVIEW_MS / 1000
+        if now < self._not_before:
+            self._seen = self._engine.applied
+            self._due_at = self._not_before
+            return []
+        stamp = self._time.stamp()
+        commands = self._policy.commands(**stamp)
+        idle_ms = 0 if commands else self._policy.idle_ms(**stamp)
+        self._seen = self._engine.applied
+        self._due_at = math.inf if idle_ms is None else now + idle_ms / 1000
+        self._in_flight = set(range(len(commands)))
+        orders: list[Order] = []
+        for number, command in enumerate(commands):
+            on_response = partial(self._on_response, self._in_flight, number)
+            orders.append(ProposeCommand(command, on_response, on_response))
+        return orders
+
+    def _on_response(self, in_flight: set[int], number: int, result: object) -> None:
+        """Count a response towards its own round, which may be one of an earlier term."""
+        in_flight.discard(number)
+        self._seen = -1
+        if not isinstance(result, Applied) or result.refused is not None:
+            self._not_before = self._clock.monotonic() + RETRY_SECONDS

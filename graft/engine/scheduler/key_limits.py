@@ -1,0 +1,35 @@
+"""The limits of concurrency keys. Each holder or waiter has its own, from its plan."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from graft.engine.graph import BlockGraph
+from graft.engine.records import NONE, Step, schedule_key
+from graft.engine.scheduler.concurrency_keys import Owner
+from graft.engine.state import State
+
+UNLIMITED: Final = 1 << 32
+
+
+def limit_of(s: State, key: str, owner: Owner) -> int:
+    """Return a key's limit according to the owner's plan. A schedule's key has a limit of 1, except in a backfill."""
+    run, scope, ordinal = owner
+    if key == schedule_key(s.runs[run].schedule, s.runs[run].backfill):
+        return s.runs[run].backfill or 1
+    policy = s.plans[s.runs[run].plan].plan.root.concurrency
+    if ordinal != NONE:
+        step = s.steps[run, scope, ordinal]
+        policy = s.node_of(step).concurrency
+        if step.is_flow_key and key == step.concurrency_key:
+            policy = called_flow(s, step).block.concurrency
+    return UNLIMITED if policy is None else policy.limit  # an upgrade removed the limit
+
+
+def called_flow(s: State, call: Step) -> BlockGraph:
+    """Return the block of the sub-flow that an async flow calls."""
+    template = s.template_of(call)
+    block = s.node_of(call).action.opens()
+    assert template is not None, f"{call} is not a call"
+    assert block is not None, f"{call} calls no flow"
+    return template[1].blocks[block]
