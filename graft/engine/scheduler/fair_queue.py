@@ -428,6 +428,11 @@ class FairQueue:
         """True if the queued steps have different priorities."""
         return len(self._levels) > 1
 
+    def has_tenants(self, rank: Rank) -> bool:
+        """Return whether tenants take turns in a rank's flow and priority, which `count_ahead` does not consider."""
+        flow = self._levels[rank.priority].get(rank.flow) if rank.priority in self._levels else None
+        return flow is not None and any(ring.has_tenants for ring in flow.rings.values())
+
     def count_in(self, line: QueueLine) -> int:
         """Count the steps of a line."""
         if self.only is not None:

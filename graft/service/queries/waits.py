@@ -78,9 +78,11 @@ class WaitInspector:
         return f"{reason}; {_format_position(s.queue.count_ahead(lines, key, s.rank_of(step), step.position))}"
 
     def _knows_positions(self, step: Step) -> bool:
-        """Return whether the queue has few runs, and none of the step's app wait for a slot on disk."""
+        """Return whether the queue has few runs, no tenants take turns, and none of the app's runs wait on disk."""
         s = self.engine.state
         run = s.run_of(step)
+        if s.queue.has_tenants(s.rank_of(step)):
+            return False
         release = release_of(run.name, run.base)
         if release is not None and any(lane.kind == "slot" and lane.app == release.app for lane in s.lanes.values()):
             return False
