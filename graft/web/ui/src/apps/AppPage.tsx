@@ -63,8 +63,8 @@ export function AppPage() {
           app ? (
             <div className="apps-page stack">
               <QueueStats queues={queues} />
-<StrandedWork app={app} />
-{queues.length > 1 && <QueueTable queues={queues} />}
+              <StrandedWork app={app} />
+              {queues.length > 1 && <QueueTable queues={queues} />}
               <Releases app={app} />
               <Workers app={name} />
             </div>

@@ -124,16 +124,16 @@ export function ClusterPage() {
         {({ members, resources, executors }) => (
           <>
             {status && <Members status={status} members={members} />}
-{resources && <QueueTable queues={queues} />}
-<Resources resources={resources} />
-{!status && (
+            {resources && <QueueTable queues={queues} />}
+            <Resources resources={resources} />
+            {!status && (
               <Card flush>
                 <Empty icon={Laptop} title="Local data directory">
                   There are no members to show. Try a three-member cluster with <code>graft dev</code>.
                 </Empty>
               </Card>
             )}
-{status &&  (
+            {status && (
               <Card flush title="Executors">
                 <Table
                   label="Executors"

@@ -21,7 +21,7 @@ export function Stats({ items }: { items: Stat[] }) {
             {label}
           </dt>
           <dd className="truncate">{typeof value === "number" ? formatCount(value) : (value ?? "–")}</dd>
-{note && <dd className="muted small">{note}</dd>}
+          {note && <dd className="muted small">{note}</dd>}
         </div>
       ))}
     </dl>

@@ -50,7 +50,12 @@ const LOOKS: Record<string, [Tone, LucideIcon]> = {
 const lookOf = (status: string): [Tone, LucideIcon] => LOOKS[status] ?? ["neutral", CircleDashed];
 
 /** Return the status to show for a run or a step. The API reports "parked" and "queued" in separate fields. */
-export function shownStatus(subject: { status: string; is_parked?: boolean; parks_run?: boolean; is_queued?: boolean }) {
+export function shownStatus(subject: {
+  status: string;
+  is_parked?: boolean;
+  parks_run?: boolean;
+  is_queued?: boolean;
+}) {
   if (subject.is_parked || subject.parks_run) return "parked";
   return subject.is_queued && subject.status === "running" ? "queued" : subject.status;
 }

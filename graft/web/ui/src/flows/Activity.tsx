@@ -71,7 +71,11 @@ export function Activity({ name }: { name: string }) {
           <Stats
             items={[
               { label: "Last run", value: <Time at={runs[0]?.started_at} /> },
-              { label: "Success rate", value: success_rate === null ? null : formatRate(success_rate), note: success_period_ms ? describePeriod(success_period_ms) : note },
+              {
+                label: "Success rate",
+                value: success_rate === null ? null : formatRate(success_rate),
+                note: success_period_ms ? describePeriod(success_period_ms) : note,
+              },
               { label: "Median duration", value: median_ms && formatDuration(median_ms), note },
               { label: "95th percentile", value: p95_ms && formatDuration(p95_ms), note },
             ]}

@@ -49,9 +49,21 @@ const columns = (hasCounts: boolean): (Column<Row> | false)[] => [
     ),
   },
   { title: "Version", className: "wide-only", cell: (flow) => <VersionBadge deployment={flow.deployment} /> },
-  hasCounts && { title: "Queued", className: "end numeric wide-only", cell: ({ queue }) => <QueuedLink queue={queue} /> },
-  hasCounts && { title: "Finished", className: "end numeric wide-only", cell: ({ queue }) => formatCount(queue ? countFinished(queue) : 0) },
-  hasCounts && { title: "Failed", className: "end numeric wide-only", cell: ({ queue }) => queue?.failed ? <Badge tone="danger">{formatCount(queue.failed)}</Badge> : 0 },
+  hasCounts && {
+    title: "Queued",
+    className: "end numeric wide-only",
+    cell: ({ queue }) => <QueuedLink queue={queue} />,
+  },
+  hasCounts && {
+    title: "Finished",
+    className: "end numeric wide-only",
+    cell: ({ queue }) => formatCount(queue ? countFinished(queue) : 0),
+  },
+  hasCounts && {
+    title: "Failed",
+    className: "end numeric wide-only",
+    cell: ({ queue }) => (queue?.failed ? <Badge tone="danger">{formatCount(queue.failed)}</Badge> : 0),
+  },
   {
     title: "Recent runs",
     className: "wide-only",
@@ -133,17 +145,24 @@ export function FlowsPage() {
       title="Flows"
       subtitle={period > 0 && `Finished and failed runs are those of the ${describePeriod(period)}.`}
       actions={
-<>
-{period > 0 && <select aria-label="Sort" value={sort} onChange={(event) => setSort(event.target.value)}>
-<option value="">By name</option>
-{[...ORDERS].map(([order, { label }]) => <option key={order} value={order}>{label}</option>)}
-</select>}
-        <SearchBox
-          aria-label="Search flows"
-          placeholder="Search flows"
-          value={search}
-          onChange={(event) => setSearch(event.target.value)}
-        /></>
+        <>
+          {period > 0 && (
+            <select aria-label="Sort" value={sort} onChange={(event) => setSort(event.target.value)}>
+              <option value="">By name</option>
+              {[...ORDERS].map(([order, { label }]) => (
+                <option key={order} value={order}>
+                  {label}
+                </option>
+              ))}
+            </select>
+          )}
+          <SearchBox
+            aria-label="Search flows"
+            placeholder="Search flows"
+            value={search}
+            onChange={(event) => setSearch(event.target.value)}
+          />
+        </>
       }
     >
       <Card flush>
@@ -151,7 +170,10 @@ export function FlowsPage() {
           {(flows) => (
             <Table
               label="Flows"
-              rows={flows.filter(matches).map((flow) => ({ ...flow, queue: queueOf.get(flow.name) })).sort((one, other) => rank(other) - rank(one))}
+              rows={flows
+                .filter(matches)
+                .map((flow) => ({ ...flow, queue: queueOf.get(flow.name) }))
+                .sort((one, other) => rank(other) - rank(one))}
               rowKey={(flow) => flow.name}
               columns={columns(period > 0)}
               empty={empty}
