@@ -20,6 +20,12 @@ def _slots(host: Host) -> Mapping[str, float]:
     return record.own_slots if record is not None else {}
 
 
+def _queued_steps(host: Host) -> int:
+    """Count the queued steps in memory, and one for each line in which a run on disk waits."""
+    state = host.engine.state
+    return len(state.queue) + sum(lane.size for lane in state.lanes.values() if lane.kind == "slot")
+
+
 def _voters(status: raft.Status) -> list[str]:
     return [member.id for member in status.configuration.members if member.role == "voter"]
 
@@ -58,7 +64,7 @@ HOST_METRICS: Final[tuple[Reading[Host], ...]] = (
     ),
     Reading(
         Gauge("graft_steps_waiting", "Queued steps in the cluster."),
-        lambda host: len(host.engine.state.queue),
+        _queued_steps,
     ),
     Reading(Gauge("graft_steps_running", "Attempts running on this member."), lambda host: host.running),
     Reading(Gauge("graft_slots", "Concurrency limit by node kind; * is the total.", ("kind",)), _slots),
