@@ -84,6 +84,8 @@ def _shelve(s: State, run: Run, waits: Waits) -> None:
             rank = rows.priority_part(waits.lines[line]) + rows.tenant_part(run.tenant)
             prefixes.append(rows.by_rank(lane.name) + rank)
     prefixes += [rows.callers(step.peer.no) + rows.topic_part(step.peer.topic) for step in waits.steps if step.peer]
+    if run.starter:
+        prefixes.append(rows.started_by(run.starter))
     if run.old_histories:
         prefixes.append(rows.OLD_HISTORIES)
     key_prefixes, counters = _move_keys(s, run, waits)

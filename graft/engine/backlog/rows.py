@@ -63,6 +63,11 @@ def callers(run: int) -> bytes:
     return _prefix("callers", run)
 
 
+def started_by(starter: str) -> bytes:
+    """Return the index of the runs with this `Run.starter`, oldest first."""
+    return _prefix("started", starter)
+
+
 def key_holders(key: str) -> bytes:
     return _prefix("holders", key)
 

@@ -47,6 +47,8 @@ def waits_of(s: State, run: Run) -> Waits | None:
         return None
     waits = Waits({}, [s.scopes[run.no, 0]], [])
     if run.status == "queued":
+        if run.schedule and not run.backfill:
+            return None  # The metrics find overdue runs in memory.
         waits.lines[Line("delay" if run.due_wall else "key")] = 0
         return waits
     for scope in waits.scopes:

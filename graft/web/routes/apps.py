@@ -94,7 +94,9 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
         elif run.waiting == AWAITS_WORKER:
             waits[run.name, "", run.release].append((max(run.started_at, app.vacant_since or 0), run.run_id))
 
-    unsampled = Counter({queue.flow: queue.unserved for queue in await flow_queues(reader) or ()})
+    is_complete = sum(release.live_runs for release in app.releases) <= MAX_SAMPLED_RUNS
+    queues = None if is_complete else await flow_queues(reader)
+    unsampled = Counter({queue.flow: queue.unserved for queue in queues or ()})
     for (flow, _, _), runs in waits.items():
         unsampled[flow] -= len(runs)
     work = []

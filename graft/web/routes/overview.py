@@ -119,14 +119,16 @@ def _failing_flow(runs: Sequence[RunSummary]) -> FailingFlow:
 def _unserved_apps(
     waiting: Sequence[InboxItem], live: Sequence[RunSummary], queues: Sequence[QueueView]
 ) -> list[UnservedApp]:
-    app_of = {queue.flow: queue.app for queue in queues} | {run.name: run.app for run in live if run.app}
+    app_of_run = {run.run_id: run.app for run in live}
+    app_of_flow = {queue.flow: queue.app for queue in queues}
     by_app = defaultdict[str, list[InboxItem]](list)
     for item in sorted(waiting, key=lambda item: item.since):
-        if item.kind == "no_worker" and item.name in app_of:
-            by_app[app_of[item.name]].append(item)
+        if item.kind == "no_worker" and (app := app_of_run.get(item.run_id) or app_of_flow.get(item.name)):
+            by_app[app].append(item)
+    is_sample = sum(queue.unfinished for queue in queues) > len(live)
     apps = []
     for app, items in by_app.items():
-        counted = sum(queue.unserved for queue in queues if queue.app == app)
+        counted = sum(queue.unserved for queue in queues if is_sample and queue.app == app)
         apps.append(UnservedApp(app, counted or len({item.run_id for item in items}), items[0].since, items[0].ask))
     return apps
 

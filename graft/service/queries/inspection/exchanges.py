@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 import msgspec
 
 from graft.api.inspection import MAX_PAGE, RequestQuery, RequestSlice, RequestView, StartedQuery, StartedSlice
 from graft.api.runs import RunSummary
+from graft.engine.backlog import rows
 from graft.engine.driver.state.interaction import receiver_of, stored_request
 from graft.engine.driver.state.interaction_reader import InteractionReader
 from graft.engine.operations.interaction import request_number
@@ -116,10 +118,12 @@ async def find_started(
 
     # A restart deletes the steps that started earlier runs, so only the unfinished ones can still be found.
     has_restarted = starter.old_histories > 0
-    if has_restarted:
-        candidates.update(view.live_runs())
-
     limit = max(1, min(query.limit, MAX_PAGE))
+    if has_restarted:
+        stop = rows.number_part(query.below) if query.below else rows.END
+        shelved = view.index(rows.started_by(starter.id), stop=stop, reverse=True)
+        candidates.update(view.resident_runs(), map(rows.run_of, islice(shelved, limit + 1)))
+
     runs: list[Run] = []
     for no in sorted(candidates, reverse=True):
         if no <= starter.no or len(runs) > limit:
