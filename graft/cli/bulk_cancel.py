@@ -26,8 +26,8 @@ from graft.app.bulk_cancellation import (
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.cli.read_session import read_or_stale
-from graft.cli.render.table import table
-from graft.cli.render.terminal import flush, is_terminal, note, out, out_json, width
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import flush, is_terminal, note, out, out_json
 from graft.cli.session import run_with_service
 from graft.formatting import counted, join_names, timestamp
 
@@ -54,17 +54,20 @@ def cancel_matching(
 
     if as_json:
         for run_id in selection.runs:
-            out_json(CancelResult(run_id, "selected")._asdict())
+            _print_json(CancelResult(run_id, "selected"))
     # This comes from the runs, because the cluster's clock may differ from this machine's.
     until = iso(max(run.started_at for run in selection.runs.values()) + 1)
     note(f"nothing was cancelled; to cancel {counted(len(selection.runs), 'run')}, add: --until {until} --yes")
     return exit_codes.SUCCEEDED
 
 
+def _print_json(result: CancelResult) -> None:
+    out_json({"run": result.run_id, "outcome": result.outcome, "error": result.error or None})
+
+
 def _print_preview(selection: RunSelection) -> None:
-    rows = [(flow, status, str(count)) for (flow, status), count in sorted(selection.counts.items())]
-    for line in table(("FLOW", "STATUS", "RUNS"), rows, width(sys.stdout), shrink_column=0):
-        out(line.rstrip())
+    rows = [[(flow, ""), (status, ""), (str(count), "")] for (flow, status), count in sorted(selection.counts.items())]
+    print_table(("FLOW", "STATUS", "RUNS"), rows, shrink_column=0)
     times = [run.started_at for run in selection.runs.values()]
     out(f"started from {timestamp(min(times))} to {timestamp(max(times))}: {join_names(list(selection.runs))}")
     flush()
@@ -90,7 +93,7 @@ def _cancel_selection(selection: RunSelection, reason: str, location: Location, 
             counts[result.outcome] += 1
             bar.update(1)
             if as_json:
-                out_json(result._asdict())
+                _print_json(result)
             elif result.error:
                 note(f"error: {result.error}")
 

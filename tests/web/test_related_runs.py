@@ -70,9 +70,13 @@ async def test_a_signal_has_a_form_and_its_row_shows_the_payload(api):
     assert [field["name"] for field in form["fields"]] == ["action"]
     assert (await api.read("/runs/r/request-forms"))["items"] == []
 
+    refused = await api.post("/runs/r/signal", json={"name": "decision", "data": {"action": "ammend"}})
+    assert "Decision.action" in refused.text
     await api.post_ok("/runs/r/signal", name="decision", data={"action": "amend"})
     await api.engine.wait_end("r")
-    log, wait = (entry["call"] for entry in (await api.read("/runs/r/calls"))["entries"])
+    calls = await api.read("/runs/r/calls")
+    assert calls["counts"] == {"skipped": 1, "succeeded": 2}
+    log, _, wait = (entry["call"] for entry in calls["entries"])
     assert wait["payload"] == '{"action": "amend"}'
     assert log["arguments"].endswith("é…")
 

@@ -46,11 +46,14 @@ class InvalidOptions(Diverged):
     """
 
 
+def describe_mismatch(difference: str, earlier: str, now: str) -> str:
+    """Return the message of a divergence. Any `difference` comes first, since the abbreviated calls may look equal."""
+    return "the flow does not match its history: " + "; ".join(filter(None, (difference, earlier, now)))
+
+
 def diverged(recorded: str, replayed: str, difference: str, recorded_pythons: set[int], *, is_edited: bool) -> Diverged:
     """Return the error for a function that did `recorded` earlier, and does `replayed` now."""
-    # The difference comes first, because the abbreviated calls may look equal, and lists show only the start.
-    parts = filter(None, (difference, f"earlier, {recorded}", f"now, {replayed}"))
-    message = f"the flow does not match its history: {'; '.join(parts)}"
+    message = describe_mismatch(difference, f"earlier, {recorded}", f"now, {replayed}")
     rule = _EDIT_RULE if is_edited else _RULE
     others = sorted(recorded_pythons - {0, PYTHON_VERSION})
     if not others:

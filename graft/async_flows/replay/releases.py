@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from graft.async_flows.pending import PendingCall, StepCall, describe_call
-from graft.async_flows.replay.divergence import Diverged, describe_templates
+from graft.async_flows.replay.divergence import Diverged, describe_mismatch, describe_templates
 from graft.async_flows.replay.edited_calls import Candidates, RecordedCall, argument_reader, decode_template
 from graft.async_flows.replay.renames import describe_type
 from graft.async_flows.specs import PeerCall
@@ -104,8 +104,7 @@ class OtherReleases:
         difference = candidates.describe_change(recorded, call)
         if not difference and (template := self._template_of(call)):
             difference = describe_templates(recorded.details.template.encode(), template) or describe_type(call.spec)
-        now = "; ".join(filter(None, (f"calls {call.describe()}", difference)))
-        raise self._diverged(recorded, now, _CHANGED)
+        raise self._diverged(recorded, f"calls {call.describe()}", _CHANGED, difference)
 
     # The calls that a retry has removed
 
@@ -185,9 +184,9 @@ class OtherReleases:
     def _ambiguous(self, recorded: RecordedCall) -> Diverged:
         return self._diverged(recorded, "has changed several such calls, and it is unclear which that is", _AMBIGUOUS)
 
-    def _diverged(self, recorded: RecordedCall, now: str, hint: str) -> Diverged:
+    def _diverged(self, recorded: RecordedCall, now: str, hint: str, difference: str = "") -> Diverged:
         earlier = f"the release {recorded.call.release or 'before the app'} called {describe_call(recorded.call)}"
-        message = f"the flow does not match its history: {earlier}; the release {self._loop.services.release} {now}"
+        message = describe_mismatch(difference, earlier, f"the release {self._loop.services.release} {now}")
         return Diverged(message, hint=hint)
 
 

@@ -18,6 +18,7 @@ from typing import Final
 from attrs import define
 
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.interaction import discard_reason
 from graft.engine.journal import Journal
 from graft.engine.records import NONE, UNDO, Scope, Step
 from graft.plan.calls import EVENTS, Call
@@ -74,6 +75,8 @@ class CallIndex:
         self._finished_at: dict[int, int] = {}
         # The number of the latest event after which the flow made a call without handling an exception.
         self._continued_at = 0
+        # The messages that finished calls have received, and that the function may still discard, by ordinal.
+        self._messages: dict[int, int] = {}
         self.entries_read = 0
         self._last_positions: dict[Site, int] = {}
 
@@ -129,10 +132,22 @@ class CallIndex:
         del self.unfinished[step.ordinal]
         if not is_met_deadline(step, call):
             self.finished[step.status] += 1
+        if step.answer and step.status == "succeeded":
+            self._messages[step.ordinal] = step.answer
         if failures:
             self.failures[step.ordinal] = failures
             if step.status != "succeeded":
                 self._unsuccessful.add(step.ordinal)
+
+    def count_discarded(self, state: RunState, seen: int) -> None:
+        """Count the waits whose message was discarded as skipped. The function has handled `seen` events."""
+        for ordinal, answer in list(self._messages.items()):
+            if discard_reason(state.view, state.run.no, answer):
+                self.finished["succeeded"] -= 1
+                self.finished["skipped"] += 1
+                del self._messages[ordinal]
+            elif 0 < self._finished_at.get(ordinal, 0) <= seen:
+                del self._messages[ordinal]
 
     def open_failures(self, function_status: str) -> set[int]:
         """Return the ordinals of the finished calls whose failures the flow is not known to have continued after.
@@ -180,6 +195,7 @@ class CallIndexes:
                 index.settle(step, journal.calls[ordinal].call, await self.count_failures(state, step, pacer))
             if pacer.is_due():
                 await pacer.checkpoint()
+        index.count_discarded(state, history.seen)
         return index, journal
 
     async def count_failures(self, state: RunState, step: Step, pacer: Pacer) -> int:

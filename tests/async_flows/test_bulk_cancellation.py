@@ -1,0 +1,76 @@
+"""The cancellation of many runs while they start, move on and await each other."""
+
+import pytest
+
+import graft
+from graft import flow, signal
+from graft.api.run_query import RunQuery
+from graft.app import bulk_cancellation
+from graft.app.analysis.run_filter import parse_filter
+from graft.app.bulk_cancellation import BulkCancellation, select_runs
+from graft.errors import Unreachable
+from graft.service.local import LocalService
+from tests.async_flows.sites import local, steady_clock  # noqa: F401
+
+# ruff: noqa: F811
+
+
+class RemoteService(LocalService):
+    """A service whose connection breaks once, at the run `breaks_at`."""
+
+    is_remote = True
+    breaks_at = ""
+
+    async def submit(self, operation):
+        if operation.run_id == self.breaks_at:
+            self.breaks_at = ""
+            raise Unreachable("the connection broke", address="", sent=False)
+        await super().submit(operation)
+
+
+@flow
+async def job():
+    await signal("first")
+    await signal("second")
+
+
+@flow
+async def parent():
+    try:
+        await graft.arun(job, id="child")
+    except graft.RunFailed:
+        await graft.arun(job, id="replacement")
+
+
+async def test_only_previewed_runs_that_still_match_are_cancelled_despite_a_lost_connection(local, monkeypatch):
+    monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 2)
+    service = RemoteService(local.runs, user="ann")
+    for run_id in "abcde":
+        await local.start(job, run_id)
+    await local.quiet()
+    selection = await select_runs(service, RunQuery(where=parse_filter("'first' in waiting")))
+    await local.start(job, "later")
+    await local.runs.signal("d", "first")
+    await local.quiet()
+
+    results = []
+    cancellation = BulkCancellation(selection, "")
+    service.breaks_at = "b"
+    with pytest.raises(Unreachable):
+        await cancellation.cancel_all(service, results.append)
+    await cancellation.cancel_all(service, results.append)
+    assert [result.outcome for result in sorted(results)] == ["cancelled"] * 3 + ["skipped", "cancelled"]
+    assert await cancellation.wait_for_cleanup(service) == []
+    assert [run.run_id for run in await service.live()] == ["later", "d"]
+
+
+async def test_a_parent_is_cancelled_before_it_can_replace_its_child(local, monkeypatch):
+    monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 1)
+    service = RemoteService(local.runs, user="ann")
+    await local.start(parent)
+    await local.quiet()
+    results = []
+    await BulkCancellation(await select_runs(service, RunQuery()), "").cancel_all(service, results.append)
+    await local.quiet()
+    assert [result.run_id for result in results] == ["r", "child"]
+    assert [run.status for run in await service.list()] == ["cancelled"] * 2
