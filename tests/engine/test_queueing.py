@@ -4,8 +4,13 @@ import pytest
 
 from graft.engine.commands import RegisterPlan, SetClockOffset, StartRun
 from graft.plan import Concurrency, DeclaredPool, encode
+from graft.sim.engine import injectors
+from graft.sim.engine.apps.faults import draw_app
+from graft.sim.engine.runner import run_trial
+from graft.sim.rng import stream
 from tests.engine.test_limits import driven_with
 from tests.support.engines import flow, task
+from tests.support.matrices import sizes
 
 JOB = flow(task("a"))
 
@@ -151,3 +156,20 @@ def test_a_time_is_that_of_the_system_clock(driven):
 
 def test_a_run_with_given_results_cannot_be_delayed(driven):
     assert "cannot have a delay" in start(driven, "r", delay_ms=1, reused=((0, b"1"),)).refused
+
+
+@sizes("seeds", 3, 30)
+def test_the_options_keep_the_invariants_under_faults(seeds, monkeypatch):
+    start_run = injectors.start_run
+
+    def start_with_options(world, plan, run_id, key, **options):
+        rng = stream(world.trial.seed, "queueing", run_id)
+        options["priority"] = rng.between(-1, 1)
+        options["tenant"] = rng.choice(("", "a", "b"))
+        options["delay_ms"] = rng.choice((0, 50, 2000))
+        return start_run(world, plan, run_id, key, **options)
+
+    monkeypatch.setattr(injectors, "start_run", start_with_options)
+    for seed in range(seeds):
+        result = run_trial(draw_app(seed))
+        assert not result.rule, f"seed {seed}: {result.text}"
