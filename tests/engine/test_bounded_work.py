@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from graft.engine import batches, invariants
 from graft.engine import commands as c
+from graft.engine.backlog import moves, policy
 from graft.engine.driver import scheduler
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
+from graft.engine.driver.state import view
 from graft.engine.records import CHANGES, NONE, ClusterConfig, Peer, ReleaseFlow
 from graft.engine.scheduler.type_limits import type_pools
 from graft.interfaces import WriteBatch
@@ -28,7 +30,7 @@ from tests.support.operation_counts import assert_bounded, count_operations
 
 BATCH = 4
 SMALL = 24
-LARGE = 84
+LARGE = 64
 DUE = 2_000_000
 SCHEDULE = encode_schedule(DeclaredSchedule("other", every_ms=60_000))
 
@@ -192,6 +194,10 @@ class Cluster:
 def small_batches(monkeypatch):
     monkeypatch.setattr(batches, "BATCH_SIZE", BATCH)
     monkeypatch.setattr(scheduler, "BATCH_SIZE", BATCH)
+    monkeypatch.setattr(view, "FIRST_PAGE", 2 * BATCH)
+    monkeypatch.setattr(moves, "MAX_CALLERS", BATCH)
+    for name in ("WINDOW", "MAX_EXAMINED", "MAX_SHELVED", "MAX_WOKEN"):
+        monkeypatch.setattr(policy, name, BATCH)
 
 
 # Costs
@@ -201,6 +207,8 @@ def operate_on_runs(cluster, runs):
     for name in ("slot", "pool", "key", "timer", "delay", "signal", "peer"):
         cluster.start(name)
         run = runs[name][SMALL // 2]
+        cluster.accept(c.WakeRuns((run + 1,)))
+        cluster.accept(c.ShelveRuns((run + 1,)))
         cluster.accept(c.PauseRun(run, "person"))
         cluster.accept(c.UnpauseRun(run))
         cluster.accept(c.CancelRun(run, NONE, NONE))
@@ -291,12 +299,15 @@ def change_registries(cluster):
     assert cluster.apply(c.StartRun("over the limit", plan, b"{}")).refused
 
 
-def costs_with(size, *, is_app):
+def costs_with(size, *, is_app, is_on_disk):
     """Return the highest cost of each command, with `size` runs in each kind of wait."""
     cluster = Cluster(is_app=is_app)
     cluster.accept(c.SetClusterConfig(ClusterConfig(), type_pools({}, 100)))
     waits = ("signal", "parked", "timer", "delay", "peer", "pool", "key", "slot")
     runs = {name: cluster.fill(name, size) for name in waits}
+    if is_on_disk:
+        cluster.accept(c.ShelveRuns(tuple(run for name in waits for run in runs[name][SMALL // 2 :])))
+        assert {lane.kind for lane in cluster.state.lanes.values()} >= {"slot", "key", "timer", "delay", "message"}
     cluster.costs = {}
     cluster.measure("election", cluster.leader.start_term)
     for _ in range(3):
@@ -309,10 +320,10 @@ def costs_with(size, *, is_app):
     return cluster.costs
 
 
-@pytest.mark.parametrize("is_app", [False, True])
-def test_no_command_costs_more_with_a_larger_backlog(is_app):
-    small = costs_with(SMALL, is_app=is_app)
-    large = costs_with(LARGE, is_app=is_app)
+@pytest.mark.parametrize(("is_app", "is_on_disk"), [(False, False), (True, False), (True, True)])
+def test_no_command_costs_more_with_a_larger_backlog(is_app, is_on_disk):
+    small = costs_with(SMALL, is_app=is_app, is_on_disk=is_on_disk)
+    large = costs_with(LARGE, is_app=is_app, is_on_disk=is_on_disk)
     unmeasured = {command for command in c.COMMANDS if command.__name__ not in large}
     assert unmeasured == MAY_VISIT_EVERY_RUN, "apply each new command in `costs_with`"
     for name, counts in large.items():
@@ -428,10 +439,11 @@ def test_a_raised_limit_admits_the_waiters_of_a_key_in_order():
 
 
 def test_all_timeouts_restart_after_a_forced_failover():
-    cluster = Cluster(is_app=False)
+    cluster = Cluster(is_app=True)
     runs = cluster.fill("signal", SMALL)
     cluster.accept(c.ForceFailover())
     cluster.incarnation += 1
     cluster.attach()
+    cluster.apply(c.ShelveRuns(tuple(runs[-2:])))
     cluster.catch_up_under_new_leaders()
-    assert all(cluster.state.steps[run, 0, 0].wake for run in runs)
+    assert all(cluster.leader.view.step(run, 0, 0).wake for run in runs)
