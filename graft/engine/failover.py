@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from graft.engine import members, steps, suspects, uncertainty
-from graft.engine.backlog import rows
+from graft.engine.backlog import moves, rows
 from graft.engine.commands import (
     ChooseKeys,
     ClearRun,
@@ -43,12 +43,15 @@ KEYS_FIXED: Final = (
 
 def force(s: State, command: ForceFailover) -> list[Section]:
     """Suspect every unfinished run. Shelved ones wake, so that the operator sees at once all that needs a review."""
-    runs = [*(run.no for run in s.live_runs()), *map(rows.run_of, s.shelf.index(rows.SHELVED))]
+    shelved = [rows.run_of(row) for row in s.shelf.index(rows.SHELVED)]
+    runs = [run.no for run in s.live_runs()] + shelved
     suspicions = [(no, partial(_suspect_run, s, no, command)) for no in sorted(runs)]
-    return [(0, partial(_record_failover, s)), *suspicions]
+    return [(0, partial(_record_failover, s, shelved)), *suspicions]
 
 
-def _record_failover(s: State) -> None:
+def _record_failover(s: State, shelved: list[int]) -> None:
+    for no in shelved:
+        moves.wake(s, no)
     meta = s.meta
     meta.failovers, meta.suspect_below, meta.failover_at = meta.failovers + 1, meta.next_run, meta.clock
     for _, member in sorted(s.members.items()):

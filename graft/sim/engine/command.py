@@ -13,6 +13,7 @@ import attrs
 from attrs import evolve
 
 from graft.plan import Block, Node
+from graft.sim.engine.apps.backlog import draw_backlog
 from graft.sim.engine.apps.faults import draw_app
 from graft.sim.engine.bugs import APP_BUGS, BUGS, find_bug
 from graft.sim.engine.regions import draw_regional
@@ -27,7 +28,13 @@ MIN_SEEDS_FOR_COVERAGE = 2_000
 PLACEMENT_INTERVAL = 4
 """The default sweep also runs the placement trial of one seed in this many."""
 
-DRAWS = {"": draw, "--regions": draw_regional, "--placement": draw_with_placement, "--apps": draw_app}
+DRAWS = {
+    "": draw,
+    "--regions": draw_regional,
+    "--placement": draw_with_placement,
+    "--apps": draw_app,
+    "--backlog": draw_backlog,
+}
 """The variants of a seed's trial, by the option that selects them."""
 
 
@@ -99,6 +106,7 @@ def main(args: list[str]) -> int:
         ("--regions", "region losses and failovers"),
         ("--placement", "affinity rules or prices"),
         ("--apps", "an app's workers and releases"),
+        ("--backlog", "an app whose runs wait on disk"),
     ):
         text = f"add {added} to each seed"
         variants.add_argument(flag, dest="variant", action="store_const", const=flag, default="", help=text)

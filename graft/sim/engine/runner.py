@@ -17,6 +17,8 @@ from graft.engine.records import HOUR_MS, MILLIONTHS, NONE, Step
 from graft.ids import StepKey
 from graft.sim.engine import regions
 from graft.sim.engine.apps import faults as app_faults
+from graft.sim.engine.apps.backlog import BacklogWorld
+from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
 from graft.sim.engine.injectors import answer_all, heal, inject, start_run
@@ -126,6 +128,8 @@ class TrialResult:
 
 
 def _make_world(trial: Trial) -> EngineWorld:
+    if trial.has_backlog:
+        return BacklogWorld(trial)
     if trial.is_app:
         return AppWorld(trial)
     if any(fault.kind in regions.INJECTORS for fault in trial.faults):
@@ -141,6 +145,11 @@ def run_trial(trial: Trial) -> TrialResult:
         with patched([(items, "BATCH", batch), (records, "VACANCY_MS", vacancy_ms(trial))]):
             run_world(world)
             check_replay(world)
+            if trial.has_backlog:
+                in_memory = AppWorld(trial)
+                in_memory.check = False
+                run_world(in_memory)
+                check_replicas(in_memory.log, trial.seed)
     except Exception as error:
         rule, text = _failure_key(error), traceback.format_exc()
     return TrialResult(trial, rule, text, len(world.log), world.fired)
@@ -180,11 +189,14 @@ def run_world(world: EngineWorld) -> None:
             app_faults.heal(world)
         _run_until_idle(world)
     for _ in range(ROUNDS):
+        if isinstance(world, BacklogWorld):
+            world.wake_blocked()
         if isinstance(world, AppWorld):
             app_faults.check_progress(world)
         if not answer_all(world):
             break
         _run_until_idle(world)
+    assert not world.engine.state.lanes, "a shelved run does not finish"
     unfinished = world.engine.state.live_runs()
     assert not unfinished, f"{unfinished[0]} does not finish although nothing blocks it"
 
