@@ -11,14 +11,13 @@ from typing import Final
 
 from graft.api.resources import ResourceView
 from graft.engine import Engine
-from graft.engine.backlog import rows
 from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Pool, Run, Step
-from graft.engine.scheduler.concurrency import limit_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
+from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.scheduler.pool_ledger import wait_ms
 from graft.engine.scheduler.pools import declared, find_pool, is_as_declared, is_cluster_pool
 from graft.formatting import counted
@@ -155,9 +154,7 @@ class WaitInspector:
 
     def key_holders(self, key: str) -> list[Owner]:
         """Return the holders of a concurrency key in order, including shelved ones."""
-        s = self.engine.state
-        shelved = map(rows.HOLDER.unpack, s.shelf.index(rows.key_holders(key)))
-        return sorted([*s.keys.holders.get(key, ()), *((run, scope, ordinal) for scope, ordinal, run in shelved)])
+        return sorted(self.engine.state.keys.all_holders(key))
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
@@ -168,7 +165,7 @@ class WaitInspector:
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
         if owner[2] != NONE and (paused := self._paused_holder(key)) is not None:
             text += f"; run {paused.id} is paused: resume or cancel it"
-        if not with_position or self.engine.state.shelf.number(rows.waiter_count(key)):
+        if not with_position or keys.count_waiting(key) > keys.queue.count(key):
             return text
         waiting = [waiter for _, waiter in keys.queue.waiting(key, MAX_POSITION)]
         return f"{text}; {_format_position(waiting.index(owner))}" if owner in waiting else text
@@ -246,7 +243,7 @@ class WaitInspector:
             if not belongs_to(namespace, s.runs[owner[0]].id):
                 continue
             holders = self.key_holders(name)
-            waiting = queue.count(name) + s.shelf.number(rows.waiter_count(name))
+            waiting = s.keys.count_waiting(name)
             names = self._holders(holders, namespace)
             yield ResourceView("key", name, limit_of(s, name, owner), len(holders), waiting, holders=names)
 
