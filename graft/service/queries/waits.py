@@ -154,7 +154,7 @@ class WaitInspector:
 
     def key_holders(self, key: str) -> list[Owner]:
         """Return the holders of a concurrency key in order, including shelved ones."""
-        return sorted(self.engine.state.keys.all_holders(key))
+        return self.engine.state.keys.all_holders(key)
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
