@@ -1,7 +1,8 @@
 """The workflow engine: a pure state machine that includes the scheduler.
 
 `apply` must not read clocks, random numbers, files or registries. Anything it needs beyond the live records, such as a
-plan or a finished run, is loaded beforehand by the driver (`prefetch`).
+plan or a finished run, is loaded beforehand by the driver (`prefetch`). Only the runs that wait on disk are read on
+demand (`graft.engine.backlog.shelf`).
 
 An exception rolls back the changes to the affected run and quarantines it: every member pauses it with the reason
 `internal`. MemoryError and RecursionError are not deterministic, so they propagate.

@@ -63,7 +63,7 @@ from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
-from tests.engine import test_peers, test_releases
+from tests.engine import test_backlog, test_peers, test_releases
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -408,6 +408,19 @@ async def releases(base: Path) -> None:
     assert shop.state.runs[1].base == "app:shop/C"
 
 
+async def backlog(base: Path) -> None:
+    """Shelve a parent and its child, and runs with a key or a delay. Wake all but the last few."""
+    await trio.lowlevel.checkpoint()
+    shop = test_backlog.family()
+    shop.fill(12, test_backlog.KEYED, tenant="acme")
+    shop.fill(12, test_backlog.JOB, delay_ms=test_backlog.HOUR)
+    shop.signal("go", "m", run=2)
+    shop.work()
+    shop.connect(0)
+    shop.sleep(test_backlog.HOUR)
+    assert shop.state.lanes
+
+
 async def peers(base: Path) -> None:
     """Start and await a run with an alias, close a signal, and refuse a second start and a late signal."""
     await trio.lowlevel.checkpoint()
@@ -498,6 +511,7 @@ async def joint_retries(base: Path) -> None:
 
 
 TOGETHER: Final = {
+    "backlog": backlog,
     "handover": handover,
     "joint_retries": joint_retries,
     "parking": parking,

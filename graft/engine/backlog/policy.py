@@ -168,7 +168,8 @@ class Policy:
             self._idle.setdefault(run.name, {})[no] = None
         for queue, waiter in waiters.items():
             was_admitted = queue in self._admissions.get(no, ())
-            if self._window(queue, now).add(no, waiter, was_admitted=was_admitted, has_backlog=queue in backlogs):
+            lanes = backlogs.get(queue, ())
+            if self._window(queue, now).add(self.state.shelf, lanes, no, waiter, was_admitted=was_admitted):
                 self._admissions.setdefault(no, set()).add(queue)
 
     def _ends_soon(self, waits: Waits) -> bool:

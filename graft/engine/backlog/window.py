@@ -28,7 +28,7 @@ class Waiter(NamedTuple):
 class Window:
     """The runs in memory that wait for the same slots and pools.
 
-    Up to `size` of them are *admitted*: they came before there was a backlog, or it was their turn to leave it. Half as
+    Up to `size` of them are *admitted*: they precede the whole backlog, or it was their turn to leave it. Half as
     many *guests* may stay too if nothing on disk precedes them, so that an urgent run or a new tenant never waits for a
     refill. Only admitted runs delay a refill, so a stream of guests cannot starve the backlog.
     """
@@ -51,10 +51,9 @@ class Window:
     def is_empty(self) -> bool:
         return not (self.admitted or self.guests or self.surplus)
 
-    def add(self, run: int, waiter: Waiter, *, was_admitted: bool, has_backlog: bool) -> bool:
+    def add(self, shelf: Shelf, lanes: Sequence[Lane], run: int, waiter: Waiter, *, was_admitted: bool) -> bool:
         """Add a run, and return whether it is admitted."""
-        is_first = not (has_backlog or self.surplus) and len(self.admitted) < self._size
-        if was_admitted or is_first:
+        if was_admitted or (len(self.admitted) < self._size and _precedes(shelf, lanes, run, waiter)):
             self.admitted[run] = waiter
             return True
         self.guests[run] = waiter
@@ -127,6 +126,12 @@ def _beyond(waiters: dict[int, Waiter], count: int) -> list[int]:
         turns[waiter.priority + waiter.tenant] += 1
         ranks.append((waiter.priority, turns[waiter.priority + waiter.tenant], run))
     return [run for _, _, run in sorted(ranks)[count:]]
+
+
+def _precedes(shelf: Shelf, lanes: Sequence[Lane], run: int, waiter: Waiter) -> bool:
+    """Return whether no run on disk is older or has a higher priority."""
+    is_oldest = all(run < rows.run_of(shelf.first(rows.by_age(lane.name)) or rows.END) for lane in lanes)
+    return is_oldest and waiter.priority <= _top_priority(shelf, lanes)
 
 
 def _overtakes(shelf: Shelf, lanes: Sequence[Lane], run: int, waiter: Waiter) -> bool:

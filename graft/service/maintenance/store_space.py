@@ -330,9 +330,12 @@ class SpaceMonitor:
                 await self._hand_over()
             if level >= Level.PAUSING:
                 may_be_paused = True
+                # Pausing the shelved runs would write to each of them, so they just stay on disk.
+                self._host.orchestrator.backlog.is_stopped = True
                 await self._pause_runs()
             elif level < Level.REFUSING and may_be_paused:
                 await self._resume_runs()
+                self._host.orchestrator.backlog.is_stopped = False
                 may_be_paused = False
             await self._polled.wait()
 

@@ -1,0 +1,33 @@
+"""The engine simulator with runs that wait on disk."""
+
+from collections import Counter
+
+import pytest
+
+from graft.engine.scheduler.concurrency_keys import KeyIndex
+from graft.sim.engine.apps.backlog import draw_backlog
+from graft.sim.engine.apps.replicas import check_replicas
+from graft.sim.engine.runner import run_trial
+from tests.engine.test_backlog import KEYED, Shop
+from tests.support.matrices import sizes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", sizes(3, 100))
+def test_shelving_changes_no_outcome(seeds):
+    fired = Counter()
+    for seed in range(seeds):
+        result = run_trial(draw_backlog(seed))
+        assert not result.rule, f"python -m graft.sim --engine --backlog --shrink {seed}\n{result.text}"
+        fired += result.fired
+    assert fired.keys() >= {"shelved_slot", "shelved_key", "shelved_message"}
+
+
+def test_the_replicas_notice_an_index_that_misses_shelved_runs(monkeypatch):
+    shop = Shop(KEYED, window=100, slots=1)
+    shop.fill(6)
+    shop.work()
+    check_replicas(shop.log, 0)
+    monkeypatch.setattr(KeyIndex, "shelved_head", lambda *_: None)
+    with pytest.raises(AssertionError, match="instead of"):
+        check_replicas(shop.log, 0)
