@@ -36,7 +36,7 @@ def backlog(size, plan=JOB, *, check=True):
 
 def queue_of(driven):
     driven.drain()
-    return next(iter(queue_views(driven.engine.state, StateView(Rows(driven.stored)), driven.wall)), None)
+    return next(iter(queue_views(driven.engine, StateView(Rows(driven.stored)), driven.wall)), None)
 
 
 def figures(driven):
@@ -100,7 +100,7 @@ def test_reading_a_queue_does_not_visit_its_runs():
     def read(size):
         driven = backlog(size, check=False)
         with count_operations() as counts:
-            (queue,) = queue_views(driven.engine.state, StateView(Rows(driven.stored)), driven.wall)
+            (queue,) = queue_views(driven.engine, StateView(Rows(driven.stored)), driven.wall)
         assert queue.queued == size - 1
         return counts
 

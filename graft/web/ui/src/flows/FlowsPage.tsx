@@ -145,7 +145,7 @@ export function FlowsPage() {
       title="Flows"
       subtitle={period > 0 && `Finished and failed runs are those of the ${describePeriod(period)}.`}
       actions={
-        <>
+        <div className="row">
           {period > 0 && (
             <select aria-label="Sort" value={sort} onChange={(event) => setSort(event.target.value)}>
               <option value="">By name</option>
@@ -162,7 +162,7 @@ export function FlowsPage() {
             value={search}
             onChange={(event) => setSearch(event.target.value)}
           />
-        </>
+        </div>
       }
     >
       <Card flush>

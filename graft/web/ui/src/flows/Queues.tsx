@@ -8,7 +8,8 @@ export const describePeriod = (ms: number) => `last ${ms / 60_000} minutes`;
 
 export const countFinished = (queue: Queue) => queue.succeeded + queue.failed + queue.cancelled;
 
-export const queuedRunsUrl = (flow: string) => `${flowUrl(flow)}/runs?status=unfinished&where=queued`;
+export const queuedRunsUrl = (name: string) =>
+  `/runs?${new URLSearchParams({ name, status: "unfinished", where: "queued", hooks: "true" })}`;
 
 export const total = (queues: Queue[], count: (queue: Queue) => number) =>
   queues.reduce((sum, queue) => sum + count(queue), 0);
@@ -62,13 +63,13 @@ export function QueueTable({ queues }: { queues: Queue[] }) {
   return (
     <Card
       flush
-      title="Runs by flow"
+      title="Queues"
       actions={
         period > 0 && <span className="muted small">Started, finished and failed in the {describePeriod(period)}</span>
       }
     >
       <Table
-        label="Runs by flow"
+        label="Queues"
         rows={queues.toSorted((one, other) => other.queued - one.queued)}
         rowKey={(queue) => queue.flow}
         columns={[
