@@ -196,7 +196,8 @@ def test_timers_on_disk_fire_on_time(kind):
     remaining = (shop.state.timers or shop.state.wakes)[0][0] - shop.now
     shop.assert_on_disk(kind, 20)
     shop.sleep(remaining - 1)
-    assert not (shop.ended or shop.attempts)
+    assert not shop.ended
+    assert not shop.attempts
     assert shop.policy.idle_ms(**shop.stamp()) == 1
     shop.sleep(1)
     shop.assert_drains(20)

@@ -13,7 +13,7 @@ from tests.support.matrices import sizes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", sizes(3, 100))
+@sizes("seeds", 2, 60)
 def test_shelving_changes_no_outcome(seeds):
     fired = Counter()
     for seed in range(seeds):
