@@ -125,9 +125,11 @@ async def test_a_read_changes_nothing(tmp_path: Path) -> None:
             ):
                 for name in sorted(names):
                     state, coming = graft.host.engine.state, graft.host.driver.overlay
-                    before = image(state), image(coming)
+                    # The reader that the driver lends to the engine leads to caches, which reads may fill.
+                    lent = frozenset({id(state.shelf.source)})
+                    before = image(state, lent), image(coming)
                     READS[name](graft, run)
-                    assert (image(state), image(coming)) == before, f"{name} wrote something"
+                    assert (image(state, lent), image(coming)) == before, f"{name} wrote something"
             await graft.cancel(live)
 
 
