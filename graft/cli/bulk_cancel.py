@@ -31,7 +31,7 @@ from graft.cli.render.terminal import flush, is_terminal, note, out, out_json
 from graft.cli.session import run_with_service
 from graft.formatting import counted, join_names, timestamp
 
-INTERRUPTED_NOTE: Final = "stopped; repeat the command to cancel the remaining runs"
+INTERRUPTED_NOTE: Final = "repeat the command to cancel the remaining runs"
 
 
 def cancel_matching(
