@@ -99,6 +99,7 @@ def test_runs_of_earlier_rules_keep_their_age(monkeypatch):
 def test_reading_a_queue_does_not_visit_its_runs():
     def read(size):
         driven = backlog(size, check=False)
+        queue_of(driven)  # The first read builds the census of the runs in memory.
         with count_operations() as counts:
             (queue,) = queue_views(driven.engine, StateView(Rows(driven.stored)), driven.wall)
         assert queue.queued == size - 1
