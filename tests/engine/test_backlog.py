@@ -508,6 +508,16 @@ def test_a_blocked_pool_blocks_neither_other_runs_nor_parallel_steps():
     shop.assert_on_disk("slot", 20)
 
 
+def test_slow_tasks_do_not_make_the_whole_backlog_begin():
+    shop = Shop(ASYNC, script=[task("reserve"), task("charge"), task("confirm")])
+    shop.fill(20)
+    shop.connect(1)
+    for _ in range(16):
+        shop.finish(next(iter(shop.attempts)))
+        shop.sleep(policy.STALL_MS // 4)
+    assert [(lane.is_function, lane.runs) for lane in shop.state.lanes.values()] == [(True, 14)]
+
+
 def test_blocked_tasks_do_not_block_a_run_that_needs_none():
     shop = Shop(ASYNC, script=[task("work")])
     shop.scripts[shop.fill(30)[-1]] = []

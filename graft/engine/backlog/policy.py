@@ -36,7 +36,7 @@ SOON_MS: Final = 1000
 """A sleep or a backoff that ends sooner than this is not worth the trip to disk."""
 
 STALL_MS: Final = 2000
-"""A window that has needed no refill for this long stops holding back runs for which a slot is free."""
+"""A window whose runs have not advanced for this long stops holding back runs for which a slot is free."""
 
 REVIEW_MS: Final = 1000
 """The interval at which stalls are detected, and at which a run with over `WIDE_STEPS` steps is examined again."""
@@ -144,6 +144,9 @@ class Policy:
 
     def _examine(self, no: int, backlogs: dict[Queue, list[Lane]], now: int) -> None:
         """Track a run according to what it waits for now."""
+        for queue in self._admissions.get(no, ()):
+            if queue in self._windows:
+                self._windows[queue].advanced_at = now
         run = self.state.runs.get(no)
         if run is None or run.status in FINAL:
             self._forget(no)
@@ -268,8 +271,8 @@ class Policy:
                     self._admissions[no] = {queue}
                 yield runs
             elif not any(self._has_worker(lane, queue.release) for lane in lanes):
-                window.refilled_at = now
-            elif not queue.uses and now - window.refilled_at >= STALL_MS:
+                window.advanced_at = now
+            elif not queue.uses and now - window.advanced_at >= STALL_MS:
                 # The window is full of runs that wait for the other kind of slot, which these may never need.
                 unblocked = [lane for lane in lanes if self._has_free_slot(lane, queue.release)]
                 if unblocked:

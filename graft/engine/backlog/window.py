@@ -42,8 +42,10 @@ class Window:
         self._arrivals: set[int] = set()
         # The runs that could go to disk as far as this window is concerned.
         self.surplus: set[int] = set()
-        # The engine time of the latest refill, or at which there was no worker.
+        # The engine time of the latest refill.
         self.refilled_at = now
+        # The last engine time at which an admitted run changed, or at which there was no worker.
+        self.advanced_at = now
         self._last_tenant = b""
         self._picks = 0
 
