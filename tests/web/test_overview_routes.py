@@ -17,6 +17,9 @@ async def test_overview(api, monkeypatch):
     await api.run("nodes.a.wait = 'approval'", "asks", name="fixed")
     await api.schedule("schedules = [{ every = '1d' }]\n" + VALUE)
     overview = await api.read("/overview")
+    assert overview["statuses"]["failed"] == 4
+    brief = await api.read("/overview", statuses="false")
+    assert (brief["statuses"], brief["failing"]) == ({}, overview["failing"])
     assert [(flow["run"]["run_id"], flow["failures"]) for flow in overview["failing"]] == [
         ("fixed0", 1),
         ("broken3", 3),
@@ -27,7 +30,8 @@ async def test_overview(api, monkeypatch):
         [],
     ]
     monkeypatch.setattr("graft.web.routes.overview.now_ms", lambda: now_ms() + 2 * 86_400_000)
-    late = (await api.read("/overview"))["late"]
+    monkeypatch.setattr("graft.web.routes.overview.MAX_ROWS", 2)
+    late = (await api.read("/overview", statuses="false"))["late"]
     assert {(item["kind"], item["run_id"] or item["schedule"]) for item in late} == {("slow", "slow"), ("overdue", "f")}
 
 

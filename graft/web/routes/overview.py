@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
 
 from attrs import frozen
+from msgspec import Meta
 
 from graft.api.deployments import ScheduleView
 from graft.api.protocol import RunReader
@@ -14,6 +15,7 @@ from graft.api.resources import QueueView
 from graft.api.run_query import IS_ACTIVE, IS_PARKED, RunQuery, comparison
 from graft.api.runs import InboxItem, RunSummary
 from graft.app.analysis.health import (
+    GRACE_MS,
     MAX_COUNTED_FAILURES,
     SCANNED_RUNS,
     BrokenTrigger,
@@ -78,7 +80,7 @@ class Overview:
         is_clear: True if nothing is failing, parked, broken, waiting, interrupted or late.
         running: The unfinished runs that are neither queued nor blocked.
         upcoming: The schedules that are due next.
-        statuses: The number of runs by status, among the latest 1000.
+        statuses: The number of runs by status, among the latest 1000. It is empty with `statuses=false`.
     """
 
     failing: list[FailingFlow]
@@ -149,14 +151,20 @@ async def _live_runs(reader: RunReader, queues: Sequence[QueueView] | None) -> l
     return list(runs.values())
 
 
-async def get_overview(reader: RunReader) -> Overview:
+async def get_overview(
+    reader: RunReader,
+    statuses: Annotated[bool, Meta(description="Count the latest runs by status, which is slower.")] = True,
+) -> Overview:
     """Summarize what is failing, parked, broken, running, late or waiting for a user."""
-    recent = (await reader.find_page(RunQuery(), SCANNED_RUNS)).runs
     all_queues = await flow_queues(reader)
     live = await _live_runs(reader, all_queues)
     queues = [queue for queue in all_queues or () if flow_of(queue.flow) == queue.flow]  # Hooks are not listed.
     waiting = [item for item in await reader.inbox() if item.kind != "signal" or item.lost_signal]
     schedules, now = await reader.schedules(), now_ms()
+    # The latest runs also provide the usual durations, and the failures of an older member.
+    may_be_slow = any(run.label == "running" and run.took_ms(now) > GRACE_MS for run in live)
+    needs_scan = statuses or may_be_slow or all_queues is None
+    recent = (await reader.find_page(RunQuery(), SCANNED_RUNS if needs_scan else MAX_ROWS)).runs
     failures = await failing_flows(reader, recent)
     broken = await broken_triggers(reader)
     unserved = _unserved_apps(waiting, live, queues)
@@ -180,7 +188,7 @@ async def get_overview(reader: RunReader) -> Overview:
         waiting_count=len(waiting),
         upcoming=upcoming[:MAX_ROWS],
         recent=[run_row(run) for run in recent[:MAX_ROWS]],
-        statuses=dict(Counter(run.condition for run in recent)),
+        statuses=dict(Counter(run.condition for run in recent)) if statuses else {},
         is_failing_estimated=failures.is_estimate,
         parked=[run_row(run) for run in parked[:MAX_ROWS]],
         parked_count=max(len(parked), sum(queue.parked for queue in queues)),

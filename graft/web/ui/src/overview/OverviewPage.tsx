@@ -160,7 +160,11 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
 }
 
 export function OverviewPage() {
-  const query = useQuery({ ...LIVE, queryKey: ["overview"], queryFn: () => unwrap(api.GET("/api/v1/overview")) });
+  const query = useQuery({
+    ...LIVE,
+    queryKey: ["overview"],
+    queryFn: () => unwrap(api.GET("/api/v1/overview", { params: { query: { statuses: false } } })),
+  });
   return (
     <Page title="Overview">
       <Async query={query}>{(overview) => <Summary overview={overview} />}</Async>
