@@ -930,6 +930,8 @@ class Lane(NamedRecord):
     size: int = 0
     # The number of runs whose first lane it is, so that a sum over lanes counts each run once.
     runs: int = 0
+    # Cancelling runs have separate lanes, so that their cleanup does not wait behind the backlog.
+    is_cancelling: bool = False
 
 
 # Deployments, schedules and triggers

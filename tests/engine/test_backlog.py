@@ -448,6 +448,54 @@ def test_old_runs_finish_before_the_rest_begin_and_each_is_shelved_once():
     assert len(shop.ended) == 30
 
 
+def test_free_function_slots_do_not_begin_more_runs():
+    shop = Shop(ASYNC, script=[task("reserve")])
+    shop.shelve(*shop.fill(30))
+    shop.connect(20)
+    shop.lead()
+    assert len(shop.attempts) == WINDOW
+    shop.assert_drains(30)
+
+
+def test_running_tasks_take_no_room_in_the_window():
+    shop = Shop()
+    shop.shelve(*shop.fill(30))
+    shop.connect(20)
+    shop.lead()
+    assert len(shop.attempts) == 20
+
+
+def begun_backlog(count):
+    """Return an app without workers, whose runs have all called a task."""
+    shop = Shop(ASYNC, slots=1, script=[task("reserve")])
+    for _ in range(count):
+        shop.try_start()
+        shop.finish(next(filter(shop.is_function, shop.attempts)))
+    shop.connect(0)
+    shop.finish(next(iter(shop.attempts)))
+    return shop
+
+
+@pytest.mark.parametrize("release", ["A", "B"])
+def test_cancelled_runs_wait_on_disk_for_their_cleanup(release):
+    shop = begun_backlog(30)
+    for run in range(1, 31):
+        shop.cancel(run)
+    shop.assert_on_disk("slot", 30)
+    shop.connect(1, release)
+    shop.assert_drains(30, "cancelled")
+
+
+def test_a_cleanup_does_not_wait_behind_the_backlog():
+    shop = begun_backlog(40)
+    shop.lead()
+    shop.cancel(40)
+    shop.shelve(40)
+    shop.connect(1)
+    shop.work(until=lambda: "r40" in shop.ended)
+    assert len(shop.ended) <= 2 * WINDOW
+
+
 def test_new_runs_on_a_new_release_do_not_overtake_the_backlog():
     shop = Shop()
     shop.fill(20)

@@ -18,7 +18,7 @@ STATES = {
     "anomalies": (6, "4fded0963e121212"),
     "answers": (10, "54f14674cf2e58e3"),
     "backfills": (19, "c94c9f7a06a56418"),
-    "backlog": (79, "7d1deb3265504016"),
+    "backlog": (79, "783a8538c91fd7df"),
     "cache": (15, "31149d10c1a9a2e9"),
     "catches": (38, "8a56cf2b45a1c4a8"),  # the example `orders`, when errors matched only by name
     "claims": (7, "cf6727cec97fca5d"),

@@ -15,6 +15,7 @@ from graft.engine.backlog import rows
 from graft.engine.backlog.moves import SHELF_RULES
 from graft.engine.backlog.waits import Waits, waits_of
 from graft.engine.backlog.window import BATCH_FRACTION, Waiter, Window
+from graft.engine.calls import function_of
 from graft.engine.commands import ShelveRuns, WakeRuns
 from graft.engine.engine import TICK_MS
 from graft.engine.graph import Requirements, Uses
@@ -54,6 +55,7 @@ class Queue(NamedTuple):
     flow: str
     release: str
     uses: Uses
+    is_cancelling: bool
 
 
 class Placed(NamedTuple):
@@ -147,6 +149,7 @@ class Policy:
         for queue in self._admissions.get(no, ()):
             if queue in self._windows:
                 self._windows[queue].advanced_at = now
+                self._windows[queue].activating.pop(no, None)
         run = self.state.runs.get(no)
         if run is None or run.status in FINAL:
             self._forget(no)
@@ -159,6 +162,7 @@ class Policy:
         self._forget(no)
         waits = waits_of(self.state, run)
         if waits is None:
+            self._keep_place(run)
             return
         if len(waits.steps) > WIDE_STEPS:
             self._wide[no] = False
@@ -174,6 +178,16 @@ class Policy:
             lanes = backlogs.get(queue, ())
             if self._window(queue, now).add(self.state.shelf, lanes, no, waiter, was_admitted=was_admitted):
                 self._admissions.setdefault(no, set()).add(queue)
+
+    def _keep_place(self, run: Run) -> None:
+        """Keep counting an admitted run while its flow function runs, since it is about to queue its next step."""
+        root = self.state.scopes[run.no, 0]
+        function = None if root.history is None else function_of(self.state, root)
+        if function is None or function.status != "running":
+            return
+        for queue in self._admissions.get(run.no, ()):
+            if queue in self._windows and not queue.uses:
+                self._windows[queue].activating[run.no] = rows.priority_part(function.priority)
 
     def _ends_soon(self, waits: Waits) -> bool:
         meta = self.state.meta
@@ -246,7 +260,7 @@ class Policy:
             release = lane.release
             if app is not None and not app.vacant_since and not self._has_worker(lane, release):
                 release = app.current
-            backlogs.setdefault(Queue(lane.flow, release, lane.uses), []).append(lane)
+            backlogs.setdefault(Queue(lane.flow, release, lane.uses, lane.is_cancelling), []).append(lane)
         return backlogs
 
     def _has_worker(self, lane: Lane, release: str) -> bool:
@@ -288,7 +302,7 @@ def _waiters(run: Run, waits: Waits) -> dict[Queue, Waiter]:
     waiters: dict[Queue, Waiter] = {}
     for line, priority in waits.lines.items():
         if line.kind == "slot":
-            queue = Queue(run.name, State.release_name(run), line.uses)
+            queue = Queue(run.name, State.release_name(run), line.uses, run.status == "cancelling")
             waiter = Waiter(rows.priority_part(priority), rows.tenant_part(run.tenant), line.is_function)
             waiters[queue] = min(waiter, waiters.get(queue, waiter))
     return waiters

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from graft.engine.graph import Uses
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.statuses import SIGNAL
+
+_OPEN: Final = ("running", "cancelling")
 
 
 class Line(NamedTuple):
@@ -41,9 +43,10 @@ class Waits(NamedTuple):
 def waits_of(s: State, run: Run) -> Waits | None:
     """Return what a run in memory waits for, or None if it must stay there.
 
-    That is the case while it works or cleans up, and while it needs an operator, who finds it through the inbox.
+    That is the case while it works, during its undos and `finally` nodes, and while it needs an operator, who finds it
+    through the inbox.
     """
-    if run.status not in ("queued", "running") or run.paused or run.running_steps or not s.release_name(run):
+    if run.status not in ("queued", *_OPEN) or run.paused or run.running_steps or not s.release_name(run):
         return None
     waits = Waits({}, [s.scopes[run.no, 0]], [])
     if run.status == "queued":
@@ -52,11 +55,11 @@ def waits_of(s: State, run: Run) -> Waits | None:
         waits.lines[Line("delay" if run.due_wall else "key")] = 0
         return waits
     for scope in waits.scopes:
-        if scope.status != "running" or scope.parking is not None or scope.of != NONE:
+        if scope.status not in _OPEN or scope.parking is not None or scope.of != NONE:
             return None
         for step in s.live_children(scope):
             waits.steps.append(step)
-            if step.status == "running" and s.is_open(step):
+            if step.status in _OPEN and s.is_open(step):
                 waits.scopes.append(s.scopes[run.no, step.child])
             elif (line := _line_of(s, step)) is not None:
                 waits.lines[line] = max(step.priority, waits.lines.get(line, step.priority))

@@ -38,6 +38,8 @@ class Window:
         self.batch = max(1, size // BATCH_FRACTION)
         self.admitted: dict[int, Waiter] = {}
         self.guests: dict[int, Waiter] = {}
+        # The priorities of the admitted runs whose flow function is running. They too delay a refill.
+        self.activating: dict[int, bytes] = {}
         # The guests that have not been compared with the backlog yet.
         self._arrivals: set[int] = set()
         # The runs that could go to disk as far as this window is concerned.
@@ -83,7 +85,8 @@ class Window:
         """Return the runs to wake, if there is room for a batch. Runs of a lower priority than theirs take no room."""
         priority = _top_priority(shelf, lanes)
         ahead = sum(waiter.priority <= priority for waiter in self.admitted.values())
-        room = max(1, self._size) - ahead
+        activating = sum(other <= priority for other in self.activating.values())
+        room = max(1, self._size) - ahead - activating
         if room < self.batch:
             return []
         return self.pick(shelf, lanes, room, with_aging=len(self.admitted) - ahead < self.batch)

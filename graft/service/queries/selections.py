@@ -9,7 +9,7 @@ from attrs import evolve
 
 from graft.engine.census import Topic
 from graft.expressions import Tree
-from graft.service.queries.unfinished import Selection
+from graft.service.queries.unfinished import CANCELLING_LANES, Selection
 from graft.statuses import FINAL, INTERRUPTED
 
 _NOTHING: Final = Selection((), ())
@@ -26,7 +26,7 @@ _BY_STATUS: Final = {
     **dict.fromkeys(FINAL, _NOTHING),
     INTERRUPTED: Selection((Topic.INTERRUPTED,), ()),
     "paused": Selection((Topic.PAUSED,), ()),
-    "cancelling": Selection((Topic.CANCELLING,), ()),
+    "cancelling": Selection((Topic.CANCELLING,), (CANCELLING_LANES,)),
     "queued": Selection((Topic.QUEUED, Topic.NOT_STARTED), ("slot", "key", "delay")),
     "running": Selection((Topic.RUNNING, Topic.WAITING, Topic.UNCOUNTED), ("retry", "timer")),
     "waiting": Selection(

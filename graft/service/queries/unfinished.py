@@ -19,6 +19,9 @@ from graft.statuses import FINAL
 
 PAGE_SIZE: Final = 200
 
+CANCELLING_LANES: Final = "cancelling"
+"""In `Selection.lane_kinds`, the lanes of cancelling runs, whatever their kind."""
+
 
 @frozen
 class Selection:
@@ -95,5 +98,6 @@ class UnfinishedRuns:
 
     def _lanes(self, selection: Selection, namespace: str | None) -> Iterator[Lane]:
         for lane in self._view.lanes() if self._engine is None else self._engine.state.lanes.values():
-            if lane.kind in selection.lane_kinds and selection.includes(namespace, lane.flow, lane.app):
+            kinds = {lane.kind, CANCELLING_LANES} if lane.is_cancelling else {lane.kind}
+            if kinds.intersection(selection.lane_kinds) and selection.includes(namespace, lane.flow, lane.app):
                 yield lane
