@@ -75,6 +75,7 @@ STEP: Final[dict[str, dict[str, str]]] = {
     },
     "backing_off": {"queue": "queued", "cancel": "cancelled", "time_out": "timed_out"},
     "waiting": {
+        "wait": "waiting",
         "succeed": "succeeded",
         "fail": "failed",
         "skip": "skipped",

@@ -661,6 +661,7 @@ class Step(Record):
     is_confirmed: bool = False  # it has not succeeded, but is known to have had its effect, with the result `out`
     check_after: int = 0  # wall time: a check that starts earlier may overtake the request of its last attempt
     clock_jumps: int = 0  # of an `until`: the `Meta.clock_jumps` that its `wake` accounts for
+    inner_orphans: tuple[int, ...] = ()  # of a sub-flow with an undo: the `orphan` of each finished step inside it
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

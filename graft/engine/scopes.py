@@ -260,6 +260,8 @@ def _child_finished(s: State, step: Step) -> None:
     assert scope.open > 0, f"{step} finished, but {scope} has no open steps"
     s.edit(scope)
     scope.open -= 1
+    if step.orphan:
+        uncertainty.propagate_orphan(s, step)
     if scope.status == "undoing":
         close_if_done(s, scope)
         return

@@ -191,6 +191,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.orphan = previous.orphan if previous.may_have_effect else 0
         step.is_confirmed = previous.is_confirmed and previous.may_have_effect
         step.check_after = previous.check_after
+        step.inner_orphans = previous.inner_orphans
         step.affinity = previous.affinity
         step.peer = previous.peer
         if s.plan_in(scope).anchors:  # it may succeed without another attempt

@@ -11,7 +11,7 @@ then delivers that, instead of running the step again.
 An attempt that was lost with its member is an *orphan*, and may still be running: a frozen machine enforces no lease,
 and when it thaws, its attempts race with whatever kills them. A negative check therefore counts only if it started
 after the member reported that they have stopped (`ConfirmStopped`), and is repeated otherwise. The step's undo also
-waits for that report.
+waits for that report, and so does the undo of each enclosing sub-flow.
 
 Until then, the incarnation stays in `Meta.unconfirmed`, and each step names it in `Step.orphan`. The list is not part
 of a run or a member, because it has to outlast both: a cancelled run can be retried after the member was removed.
@@ -56,6 +56,9 @@ NOT_FOUND: Final = ("http.404", "http.410")
 CHECK_IN_PROGRESS: Final = "the check of the step is under way: it may know whether the step happened"
 IS_FUNCTION: Final = "the function of an async flow cannot be resolved: retry, upgrade or cancel its run"
 NOT_UNCERTAIN: Final = "the step is neither in doubt nor parked"
+
+INNER_ORPHAN_RULES: Final = 11
+"""Since these rules, the undo of a sub-flow waits for the orphans inside it."""
 
 
 def start_check(s: State, step: Step) -> None:
@@ -315,6 +318,9 @@ def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
         if step.orphan == marker and _is_in_memory_everywhere(s, step):
             s.edit(step)
             step.orphan = ENDED_ON_WORKER
+        if marker in step.inner_orphans and _is_in_memory_everywhere(s, step):
+            s.edit(step)
+            step.inner_orphans = tuple(orphan for orphan in step.inner_orphans if orphan != marker)
     release(s, attempt.run, ENDED_ON_WORKER)
 
 
@@ -350,14 +356,36 @@ def runs_of(s: State, incarnation: int) -> list[int]:
     return sorted(live)
 
 
+def propagate_orphan(s: State, step: Step) -> None:
+    """Record the orphan of a finished step in the enclosing sub-flows that have an undo. The step may be evicted."""
+    if s.meta.rules < INNER_ORPHAN_RULES or blocking_member(s, step) is None:
+        return
+    parent = s.parent_of(s.scope_of(step))
+    while parent is not None:
+        node = s.node_of(parent)
+        has_undo = node.kind == "flow" and node.undo is not None and node.layer(s.level_of(parent)) is None
+        if has_undo and step.orphan not in parent.inner_orphans:
+            s.edit(parent)
+            parent.inner_orphans = (*parent.inner_orphans, step.orphan)
+        parent = s.parent_of(s.scope_of(parent))
+
+
+def _inner_orphan(s: State, step: Step) -> int:
+    """Return an orphan inside a sub-flow that may still be running, or 0."""
+    return next((orphan for orphan in step.inner_orphans if unconfirmed_member(s, orphan)), 0)
+
+
 def hold_undo(s: State, undo: Step, step: Step) -> bool:
     """Park the undo of `step` if a lost attempt could have its effect afterwards. Return whether it was parked."""
-    member = blocking_member(s, step)
+    orphan = step.orphan if blocking_member(s, step) else _inner_orphan(s, step)
+    member = unconfirmed_member(s, orphan)
     if member is None:
         return False
     remedy = f"the undo starts when {member} is back; if {member} is gone for good, use `graft retry`"
     s.move(undo, "wait", f"{_still_runs_on(member)}: {remedy}")
-    undo.orphan = step.orphan
+    undo.orphan = orphan
+    if orphan > 0:
+        s.index_orphan(undo)
     s.call_hook("waiting", s.run_of(undo), undo)
     return True
 
@@ -366,13 +394,21 @@ def _is_held_undo(step: Step) -> bool:
     return step.status == "waiting" and step.reason.startswith((MAY_STILL_RUN, WORKER_MAY_STILL_RUN))
 
 
+def _release_undo(s: State, undo: Step) -> None:
+    """Queue a parked undo, unless it has another orphan to wait for."""
+    scope = s.scope_of(undo)
+    origin = s.steps[scope.run, scope.of, s.graph_of(scope).origin(scope.kind, undo.ordinal)]
+    if not (origin.inner_orphans and hold_undo(s, undo, origin)):
+        steps.enqueue(s, undo, ORPHAN_STOPPED)
+
+
 def release(s: State, run: int, incarnation: int) -> None:
     """Continue the steps of a run that waited until the attempts of `incarnation` were confirmed stopped."""
     for step in s.steps_of_run(run):
         if step.orphan != incarnation:
             continue
         if _is_held_undo(step):
-            steps.enqueue(s, step, ORPHAN_STOPPED)
+            _release_undo(s, step)
         elif step.status == "uncertain" and not s.is_open(step):
             _check_again(s, step)
         elif step.status == "uncertain" and not s.steps[run, step.child, 0].member:
