@@ -192,7 +192,7 @@ def run_in_loop(main: Callable[[], Awaitable[int]], interrupts: Interrupts) -> i
 
     async def guarded() -> int:
         with trio.CancelScope() as scope:
-            _cancel_on_interrupt(scope, interrupts)
+            cancel_on_interrupt(scope, interrupts)
             return await main()
         raise interrupts.error()
 
@@ -202,7 +202,7 @@ def run_in_loop(main: Callable[[], Awaitable[int]], interrupts: Interrupts) -> i
         return trio.run(guarded)
 
 
-def _cancel_on_interrupt(scope: trio.CancelScope, interrupts: Interrupts) -> None:
+def cancel_on_interrupt(scope: trio.CancelScope, interrupts: Interrupts) -> None:
     cancel = partial(trio.lowlevel.current_trio_token().run_sync_soon, scope.cancel)
     interrupts.listen(cancel, cancel)
 
@@ -312,7 +312,7 @@ async def _leave_ephemeral_runs(engine: Embedded, interrupts: Interrupts, notify
         if run.origin:
             departure.add(run, is_addressed=False)
     with trio.CancelScope() as scope:
-        _cancel_on_interrupt(scope, interrupts)
+        cancel_on_interrupt(scope, interrupts)
         await departure.settle(notify)
     for text in departure.describe(None):
         notify(f"warning: {text}")
@@ -332,7 +332,7 @@ async def _wait_until_idle(
     while True:
         await _wait_for_other_runs(engine, calls, service.departure, interrupts, notify)
         with trio.CancelScope() as scope:
-            _cancel_on_interrupt(scope, interrupts)
+            cancel_on_interrupt(scope, interrupts)
             await service.leave_started_runs(notify)
         await _wait_for_hooks(engine, interrupts, notify, HOOK_CONTINUES)
         if interrupts.count > before or not calls.total:
@@ -348,7 +348,7 @@ async def _wait_for_other_runs(
     if not calls.total:
         return
     with trio.CancelScope() as scope:
-        _cancel_on_interrupt(scope, interrupts)
+        cancel_on_interrupt(scope, interrupts)
         has_notified = False
         while busy := _other_runs(engine, departure):
             if not has_notified:
@@ -366,7 +366,7 @@ async def hand_over_workers(engine: Embedded, interrupts: Interrupts, notify: No
         return
     notice_at = trio.current_time() + HOOK_NOTICE_SECONDS
     with trio.CancelScope() as scope:
-        _cancel_on_interrupt(scope, interrupts)
+        cancel_on_interrupt(scope, interrupts)
         while busy := sorted({worker.app for worker in engine.apps.describe() if worker.running}):
             if trio.current_time() > notice_at:
                 notice_at = math.inf
@@ -381,7 +381,7 @@ async def _wait_for_hooks(engine: Embedded, interrupts: Interrupts, notify: Noti
         return
     started_at = trio.current_time()
     with trio.move_on_after(HOOK_SECONDS) as scope:
-        _cancel_on_interrupt(scope, interrupts)
+        cancel_on_interrupt(scope, interrupts)
         has_notified = False
         while pending := engine.active_hooks(scope.deadline - trio.current_time()):
             if not has_notified and trio.current_time() > started_at + HOOK_NOTICE_SECONDS:
@@ -411,7 +411,7 @@ async def wait_for_remote_hooks(
     hooks: list[RunView] = []
     notice_at = trio.current_time() + HOOK_NOTICE_SECONDS
     with suppress(GraftError), trio.move_on_after(HOOK_SECONDS) as scope:  # the run's outcome is already known
-        _cancel_on_interrupt(scope, interrupts)
+        cancel_on_interrupt(scope, interrupts)
         ids = [hook.run_id for hook in (await service.get(run_id)).hooks if (hook.ended_at or math.inf) > since]
         while True:
             hooks = [await service.get(hook_id) for hook_id in ids]

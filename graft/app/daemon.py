@@ -16,19 +16,32 @@ from typing import Final
 import trio
 
 from graft.api import exit_codes
-from graft.app.connection import POLL_SECONDS, hand_over_workers, open_as_owner, open_owner_service, run_in_loop
+from graft.app.connection import (
+    POLL_SECONDS,
+    cancel_on_interrupt,
+    hand_over_workers,
+    open_as_owner,
+    open_owner_service,
+    run_in_loop,
+)
 from graft.app.installation import has_installation_changed
 from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.app.succession import SUCCESSOR, retire_older_daemon
+from graft.engine.commands import PauseRun
 from graft.errors import GraftError, StoreHeld
+from graft.member.embedded.engine import Embedded
 from graft.member.embedded.socket import SOCKET_NAME
+from graft.member.embedded.socket_calls import SocketCalls
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.plan.apps import split_app_base
+from graft.statuses import INTERRUPTED
 from graft.storage import LOCK, read_lock_owner
 from graft.worker.hosts.caller import CallerEnvironment
 
 IDLE_SECONDS: Final = 5.0
 ATTACHED_POLL_SECONDS: Final = 1.0
+DRAIN_SECONDS: Final = 30.0  # after a signal; workers bring longer steps to the next daemon
 
 
 def _log(text: str) -> None:
@@ -52,16 +65,43 @@ async def _serve(data: Path, lock: int, interrupts: Interrupts, command: str) ->
             raise GraftError("the background process cannot run without a socket in the data directory")
         os.close(lock)
         engine.host.start_schedules()
-        idle_since = time.monotonic()
-        while time.monotonic() - idle_since < IDLE_SECONDS:
-            has_workers = bool(engine.apps.describe())
-            if has_workers and _is_obsolete(data):
-                break
-            await trio.sleep(ATTACHED_POLL_SECONDS if has_workers else POLL_SECONDS)
-            if calls.active or engine.active_runs() or engine.has_schedules() or engine.active_hooks():
-                idle_since = time.monotonic()
-        await hand_over_workers(engine, interrupts, _log)
+        with trio.CancelScope() as serving:
+            cancel_on_interrupt(serving, interrupts)
+            await _wait_until_unused(data, engine, calls)
+            await hand_over_workers(engine, interrupts, _log)
+        if interrupts.count == 1:
+            await _drain(engine, interrupts)
+    if interrupts.count:
+        raise interrupts.error()
     return exit_codes.SUCCEEDED
+
+
+async def _wait_until_unused(data: Path, engine: Embedded, calls: SocketCalls) -> None:
+    idle_since = time.monotonic()
+    while time.monotonic() - idle_since < IDLE_SECONDS:
+        has_workers = bool(engine.apps.describe())
+        if has_workers and _is_obsolete(data):
+            return
+        await trio.sleep(ATTACHED_POLL_SECONDS if has_workers else POLL_SECONDS)
+        if calls.active or engine.active_runs() or engine.has_schedules() or engine.active_hooks():
+            idle_since = time.monotonic()
+
+
+async def _drain(engine: Embedded, interrupts: Interrupts) -> None:
+    """Start no more steps, and wait for those that workers are running. A second signal ends the wait.
+
+    A service manager signals the daemon together with the worker that has started it, and that worker is now draining.
+    """
+    if not any(worker.running for worker in engine.apps.describe()):
+        return
+    host = engine.host
+    host.attempts.is_stopping = True
+    # The next owner would interrupt these runs anyway. A step that they started now would be cut off.
+    for run in list(host.engine.state.live_runs()):
+        if not (run.paused or run.caller or split_app_base(run.base)):
+            host.submitter.submit(PauseRun(run.no, INTERRUPTED, 0, **host.stamp()))
+    with trio.move_on_after(DRAIN_SECONDS):
+        await hand_over_workers(engine, interrupts, _log)
 
 
 def _is_obsolete(data: Path) -> bool:

@@ -1,5 +1,6 @@
 """Apps across processes: `graft worker`, the owner of the data directory, exits, forks and releases."""
 
+import os
 import signal
 import sqlite3
 from contextlib import closing
@@ -98,6 +99,25 @@ def notes(project):
 def start_order(project):
     assert project.graft("run", "order", "--id", "o", "--detach")[0] == 0
     until_sync(lambda: "started" in notes(project))
+
+
+def test_a_signal_to_the_worker_and_its_daemon_drains_both(project):
+    project.write("shop.py", SHOP.replace("@graft.task", '@graft.task(effect="once")'))
+    worker = project.worker("shop:app")
+    start_order(project)
+    daemon = owner_of(project.data)
+    worker.send(signal.SIGTERM)
+    os.kill(daemon, signal.SIGTERM)
+    until_sync(lambda: "waiting for" in project.read(".graft/holder.log") or owner_of(project.data) != daemon)
+    assert owner_of(project.data) == daemon
+
+    project.write("go", "")
+    worker.end()
+    until_sync(lambda: owner_of(project.data) != daemon)
+    assert owner_of(project.data) is None
+    project.worker("shop:app")
+    until_sync(lambda: "order succeeded" in project.graft("show", "o")[1])
+    assert notes(project) == ["started", "finished"]
 
 
 def test_a_cancellation_without_a_worker_takes_effect_when_one_connects(project):
