@@ -268,6 +268,7 @@ class WorkerView:
         max_steps: The number of steps that it can run at once, apart from flow functions.
         running: The number of its attempts, including those of flow functions.
         is_leaving: True if it takes no new steps, and is finishing those that it has.
+        abandoned_threads: The number of functions that have outlived their attempts. Each occupies a slot.
     """
 
     app: str
@@ -280,3 +281,4 @@ class WorkerView:
     max_steps: int
     running: int
     is_leaving: bool
+    abandoned_threads: int = 0

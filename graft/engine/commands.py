@@ -323,6 +323,7 @@ class AttemptSettled(Command):
     prediction: Annotated[Prediction | None, Since(13)] = None
     is_in_doubt: Annotated[bool, Since(14)] = False  # the exception behind `error` shows a lost response
     has_committed: Annotated[bool, Since(14)] = False  # it failed after `graft.database` had committed
+    thread: Annotated[int, Since(14)] = 0  # the `attempt_marker` of its function, if that is still running
 
 
 class AttemptId(NamedTuple):
@@ -768,12 +769,20 @@ class RegisterRelease(Command):
 
 
 class ConfirmEnded(Command):
-    """Record a worker's report that the functions of these `once` attempts have ended. Idempotent."""
+    """Record a worker's report that the functions of these attempts have ended. Idempotent."""
 
     tag = 101
     since_version = 13
     app: str  # the stored name; attempts of other runs are ignored
     attempts: tuple[AttemptId, ...]
+
+
+class RenewHolds(Command):
+    """Record that the abandoned threads which these steps wait for are still running on a connected worker."""
+
+    tag = 125
+    since_version = 14
+    steps: tuple[tuple[int, int, int], ...]
 
 
 class RecordLateResult(Command):

@@ -27,6 +27,7 @@ from graft.engine import (
     run_counts,
     scopes,
     steps,
+    threads,
     uncertainty,
     write_back,
 )
@@ -82,6 +83,7 @@ from graft.engine.commands import (
     RemoveDeployment,
     RemoveRuns,
     RemoveSchedules,
+    RenewHolds,
     ReportAnomalies,
     ReportJobs,
     ReportTrigger,
@@ -383,6 +385,8 @@ class Engine:
             scopes.cancel_step(s, step, TOTAL_TIMEOUT, "timed_out")
         elif step.due == when and step.is_finishing:
             steps.stop_finishing(s, step)
+        elif step.due == when and step.awaits_thread:
+            threads.release(s, step)
         elif step.due == when and step.status == "backing_off":
             steps.enqueue(s, step)
         elif step.due == when and (step.status == "queued" or s.is_stranded(step)):
@@ -807,6 +811,10 @@ def _record_late_result(engine: Engine, command: RecordLateResult) -> list[Secti
     return [(command.attempt.run, partial(uncertainty.record_late_result, engine.state, command))]
 
 
+def _renew_holds(engine: Engine, command: RenewHolds) -> list[Section]:
+    return [(key[0], partial(threads.renew, engine.state, key)) for key in command.steps]
+
+
 def _confirm_ended(engine: Engine, command: ConfirmEnded) -> list[Section]:
     confirm = partial(uncertainty.confirm_ended, engine.state, command.app)
     return [(attempt.run, partial(confirm, attempt)) for attempt in command.attempts]
@@ -905,6 +913,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RegisterRelease: _single_section(Engine._register_release),
     ClaimAttempt: _claim,
     ConfirmEnded: _confirm_ended,
+    RenewHolds: _renew_holds,
     MoveRun: _on_state(releases.move_on_request),
     RejectMessage: _on_state(parking.reject_message),
     SetSchedules: _single_section(Engine._set_schedules),

@@ -436,6 +436,8 @@ def timers_match_statuses(s: State) -> None:
             limit = s.node_of(step).timeout_ms
         is_due = limit is not None or step.status == "backing_off" or step.reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
         is_due = is_due or step.is_finishing
+        is_due = is_due or step.awaits_thread
+        assert not (step.threads and step.member), f"{step} overlaps an abandoned thread"
         assert bool(step.due) <= is_due, f"{step} is due"
         assert not step.wake or step.status == "waiting", f"{step} has a wake time"
         assert not step.deadline or step.status not in FINAL, f"{step} has a deadline"

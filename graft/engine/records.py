@@ -24,7 +24,7 @@ from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.plan.calls import Parking
-from graft.statuses import ANSWERS, AWAITING, DEADLINE, FINAL
+from graft.statuses import ANSWERS, AWAITING, AWAITS_THREAD, DEADLINE, FINAL
 
 VERSION: Final = 1  # of the encoding
 
@@ -662,6 +662,8 @@ class Step(Record):
     check_after: int = 0  # wall time: a check that starts earlier may overtake the request of its last attempt
     clock_jumps: int = 0  # of an `until`: the `Meta.clock_jumps` that its `wake` accounts for
     inner_orphans: tuple[int, ...] = ()  # of a sub-flow with an undo: the `orphan` of each finished step inside it
+    threads: tuple[int, ...] = ()  # the `attempt_marker` of each abandoned thread that it must not overlap
+    returned_thread: int = 0  # the marker of a thread that ended before its attempt settled
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
@@ -697,6 +699,11 @@ class Step(Record):
         if self.status != "waiting":
             return self.status == "uncertain"
         return not (self.is_timed or self.is_suspended or self.awaits_peer)
+
+    @property
+    def awaits_thread(self) -> bool:
+        """True if the step is held until an abandoned thread returns (`graft.engine.threads`)."""
+        return self.status == "waiting" and self.reason == AWAITS_THREAD
 
     @property
     def awaits_peer(self) -> bool:

@@ -61,7 +61,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from graft.engine import batches, errors, items, jobs, possible_effects, shared_state, suspects
+from graft.engine import batches, errors, items, jobs, possible_effects, shared_state, suspects, threads
 from graft.engine.additions import check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
@@ -406,6 +406,9 @@ def enqueue(s: State, step: Step, reason: str = "") -> None:
 
 def _join_queue(s: State, step: Step) -> None:
     assert step.status == "queued", f"{step} is not queued"
+    if step.threads:
+        threads.hold(s, step)
+        return
     step.position = fairness.next_number(s)
     queue_timeout.start(s, step)
     affinity.bind(s, step)
@@ -581,6 +584,8 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     """
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     step.heartbeat = command.heartbeat or step.heartbeat
+    if command.thread:
+        threads.record(s, step, command.thread)
     # These error types have a meaning only in the run of an app (`graft.plan.apps`).
     error_type = command.error.type if step.release and command.error is not None else ""
     is_refused = command.status == "failed" and error_type == REPLAY

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import jobs, possible_effects, steps, suspects
+from graft.engine import jobs, possible_effects, steps, suspects, threads
 from graft.engine.commands import AttemptId, AttemptSettled, RecordLateResult, ResolveStep
 from graft.engine.effects import CancelAttempt
 from graft.engine.records import NONE, OUT, Member, Scope, Step, attempt_marker, digest
@@ -321,6 +321,9 @@ def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
         if marker in step.inner_orphans and _is_in_memory_everywhere(s, step):
             s.edit(step)
             step.inner_orphans = tuple(orphan for orphan in step.inner_orphans if orphan != marker)
+        if marker in step.threads and _is_in_memory_everywhere(s, step):
+            threads.forget(s, step, marker)
+    threads.note_early_end(s, attempt)
     release(s, attempt.run, ENDED_ON_WORKER)
 
 

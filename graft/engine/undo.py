@@ -54,8 +54,11 @@ def start_step(s: State, step: Step) -> None:
         steps.finish(s, step, "skipped", NOTHING_TO_UNDO)
     elif (inner := _inner(s, origin)) is not None:
         _open(s, step, inner)
-    elif not uncertainty.hold_undo(s, step, origin):
-        steps.enqueue(s, step)
+    else:
+        s.edit(step)
+        step.threads = origin.threads
+        if not uncertainty.hold_undo(s, step, origin):
+            steps.enqueue(s, step)
 
 
 def _ordinals_to_undo(s: State, scope: Scope, *, is_own: bool) -> tuple[int, ...]:

@@ -216,10 +216,9 @@ class GuestProcess:
             invocation.cancel(waits_for_threads=is_once)
             with trio.move_on_after(attempt.resources.grace_seconds, shield=True):
                 await call.wait()
-            if is_once and not call.is_finished:
+            if not call.is_finished:
                 with trio.CancelScope(shield=True):
-                    await self._give_up(attempt)
-                    await self._wait_unless_closing(call)
+                    await self._abandon(attempt, step, call)
             if not call.is_finished:
                 attempt.log.note(STILL_RUNNING)
             elif is_once and not (invocation.was_interrupted or attempt.has_seen_stop):
@@ -229,6 +228,26 @@ class GuestProcess:
             raise
         if is_once and not attempt.has_seen_stop:
             attempt.completion = complete
+
+    async def _abandon(self, attempt: RunningAttempt, step: PythonStep, call: Call) -> None:
+        """Report a function that outlasts the grace period. It keeps its slot until it returns."""
+        notify = attempt.assignment.on_abandoned or (lambda is_running: None)
+        slot = step.slot
+        step.slot = None
+
+        async def watch() -> None:
+            await self._wait_unless_closing(call)
+            if call.is_finished:
+                if slot is not None:
+                    slot.free()
+                notify(False)
+
+        notify(True)
+        if attempt.assignment.node.effect == "once":
+            await self._give_up(attempt)
+            await watch()
+        else:
+            attempt.resources.background.start_soon(watch)
 
     async def _give_up(self, attempt: RunningAttempt) -> None:
         """Make a `once` step uncertain whose function outlasts the grace period. Its result will still count."""
@@ -241,7 +260,6 @@ class GuestProcess:
             await self.report(attempt, lost)
 
     async def _wait_unless_closing(self, call: Call) -> None:
-        """Wait for the function of a `once` step. Until it ends, a negative check does not count."""
         while not (call.is_finished or self._is_closing):
             with trio.move_on_after(CLOSED_POLL_SECONDS):
                 await call.wait()

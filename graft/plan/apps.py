@@ -114,6 +114,11 @@ def missing_flow_slot(kind: str, flow: str) -> tuple[str, int]:
     return f"{kind}!{flow}", 0
 
 
+def abandoned_kind(kind: str) -> str:
+    """Return the entry among a member's slots which counts those of a kind that abandoned threads occupy."""
+    return f"{kind}!"
+
+
 def split_slot_kind(kind: str) -> AppRelease | None:
     """Return the release whose workers provide a kind of slot, or None if the member itself does."""
     if not kind.startswith(APP_SLOT):

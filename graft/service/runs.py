@@ -798,6 +798,7 @@ class Runs(RunReader):
                 max_steps=worker.capacity,
                 running=worker.running,
                 is_leaving=worker.is_leaving,
+                abandoned_threads=worker.abandoned_threads,
             )
             for worker in self._host.attached_workers()
             if worker.namespace == namespace

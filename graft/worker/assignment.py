@@ -95,6 +95,8 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     last_heartbeat: bytes | None = None  # the JSON value that an earlier attempt has left for it
     generation: int = 0  # of the run; set only on the member
     give_up: Callable[[Outcome], None] | None = None  # in an app: reports an outcome while the function still runs
+    # In an app: called with True when the function outlives its attempt, and with False when it has returned.
+    on_abandoned: Callable[[bool], None] | None = None
 
     @property
     def is_restart(self) -> bool:
@@ -136,6 +138,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     heartbeat: bytes | None = None  # the JSON value of an unsuccessful attempt's last heartbeat
     is_in_doubt: bool = False  # the exception behind `error` shows a lost response
     has_committed: bool = False  # it failed after `graft.database` had committed
+    thread: int = 0  # see `AttemptSettled`; set only on the member
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

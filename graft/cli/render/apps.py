@@ -45,7 +45,9 @@ def print_apps(apps: Sequence[AppView], workers: Sequence[WorkerView]) -> None:
     if workers:
         out()
         print_table(WORKER_COLUMNS, [_worker_row(worker) for worker in workers], shrink_column=0)
-    if problems := [problem for app in apps for problem in _problems(app)]:
+    problems = [problem for app in apps for problem in _problems(app)]
+    problems += [_describe_abandoned(worker) for worker in workers if worker.abandoned_threads]
+    if problems:
         out()
         out(Paint.of(sys.stdout)("\n".join(problems), "yellow"))
 
@@ -73,6 +75,13 @@ def _worker_row(worker: WorkerView) -> list[Span]:
         (formatting.timestamp(worker.since), "dim"),
         (f"{worker.running}, leaving", "yellow") if worker.is_leaving else (str(worker.running), ""),
     ]
+
+
+def _describe_abandoned(worker: WorkerView) -> str:
+    threads = formatting.counted(worker.abandoned_threads, "abandoned thread")
+    name = plain_text(f"{worker.hostname}:{worker.pid}")
+    slots = formatting.counted(worker.max_steps, "slot")
+    return f"{name} has {threads} in its {slots}: its log names the steps; restart it if they hang"
 
 
 def _problems(app: AppView) -> Iterator[str]:

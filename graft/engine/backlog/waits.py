@@ -75,6 +75,8 @@ def _line_of(s: State, step: Step) -> Line | None:
         return Line("slot", is_function(s.node_of(step)), s.line_of(step).uses)
     if step.status == "backing_off":
         return Line("retry")
+    if step.awaits_thread:
+        return None  # Members renew the holds that they find in memory.
     if step.awaits_peer:
         return Line("run")
     if step.awaits_answer:

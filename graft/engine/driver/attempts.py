@@ -294,6 +294,8 @@ class Attempts:
         if outcome.is_in_doubt and version < AttemptSettled.field_versions["is_in_doubt"]:
             is_permanent = outcome.is_permanent or assignment.node.effect == "once"
             outcome = replace(outcome, is_in_doubt=False, is_permanent=is_permanent)
+        if outcome.thread and version < AttemptSettled.field_versions["thread"]:
+            outcome = replace(outcome, thread=0)
         if outcome.has_committed and version < AttemptSettled.field_versions["has_committed"]:
             outcome = replace(outcome, has_committed=False)
         if outcome.error is not None and version < CLASSES_SINCE:
@@ -412,6 +414,7 @@ class Attempts:
             is_permanent=outcome.is_permanent,
             is_in_doubt=outcome.is_in_doubt,
             has_committed=outcome.has_committed,
+            thread=outcome.thread,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),
         )

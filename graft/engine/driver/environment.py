@@ -90,3 +90,4 @@ class AttachedWorker:
     running: int  # attempts, including flow functions
     capacity: int  # its `max_steps`
     is_leaving: bool
+    abandoned_threads: int = 0

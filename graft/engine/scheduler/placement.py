@@ -287,7 +287,10 @@ def explain_queued(
     if not free and kind[0] == JOB:
         return f"the limit of {MAX_JOBS} jobs on {kind[1:]} is reached on {_list_members(choice.members)}"
     if not free and (release := split_slot_kind(kind)) is not None:
-        return f"all workers of the app {unqualified(release.app)}, release {release.release}, are busy"
+        reason = f"all workers of the app {unqualified(release.app)}, release {release.release}, are busy"
+        if abandoned := sum(ledger.abandoned(member, kind) for member in choice.members):
+            return f"{reason}; abandoned threads occupy {abandoned} of their slots: see `graft status`"
+        return reason
     if not free:
         rules = f" (affinity requires {requirements.affinity.describe()})" if requirements.affinity else ""
         return f"no slot for {kind} steps is free on {_list_members(choice.members)}{rules}"

@@ -7,6 +7,7 @@ from typing import Final
 
 from graft.engine.graph import ELSEWHERE, JOB
 from graft.ids import StepKey
+from graft.plan.apps import abandoned_kind
 from graft.plan.quantities import Amounts
 
 TOTAL: Final = "*"  # the limit across all kinds
@@ -69,8 +70,10 @@ class SlotLedger:
     def has_slot(self, member: str, kind: str) -> bool:
         """Return whether a member with an open account has a free slot for `kind`."""
         used, limits = self._used[member], self._limits[member]
+        if kind[0] == JOB:
+            return used.get(kind, 0) < MAX_JOBS
         if kind[0] in ELSEWHERE:
-            return used.get(kind, 0) < (MAX_JOBS if kind[0] == JOB else limits.get(kind, 0))
+            return used.get(kind, 0) + self.abandoned(member, kind) < limits.get(kind, 0)
         total = used[TOTAL]
         return total < limits.get(TOTAL, total + 1) and used.get(kind, 0) < limits.get(kind, total + 1)
 
@@ -111,6 +114,10 @@ class SlotLedger:
 
     def used(self, member: str, kind: str = TOTAL) -> int:
         return self._used.get(member, {}).get(kind, 0)
+
+    def abandoned(self, member: str, kind: str) -> int:
+        """Return how many slots of an app are occupied by threads that have outlived their attempts."""
+        return self._limits.get(member, {}).get(abandoned_kind(kind), 0)
 
     def cluster_used(self, kind: str = TOTAL) -> int:
         return self._all.get(kind, 0)

@@ -71,7 +71,9 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
             release=own.release,
             registered_at=None if record is None else record.registered_at,
             max_steps=sum(dict(member.slots).get(kind, 0) for member in members),
-            running_steps=sum(state.ledger.used(member.id, kind) for member in members),
+            running_steps=sum(
+                state.ledger.used(member.id, kind) + state.ledger.abandoned(member.id, kind) for member in members
+            ),
             live_runs=live[own],
             parked_runs=parked[own],
             steps_without_worker=stranded_steps[own],

@@ -522,7 +522,7 @@ class TreeBuilder:
         meta = self._meta
         if step.status == "waiting" and step.wake:
             return step.wake + meta.clock_offset
-        if step.due and not self._run.paused:  # the end of a backoff or of a queue timeout
+        if step.due and not (self._run.paused or step.awaits_thread):  # the end of a backoff or of a queue timeout
             return meta.clock + step.due - meta.now
         return None
 

@@ -1320,7 +1320,7 @@ class ReleaseView(_message.Message):
     def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ...) -> None: ...
 
 class WorkerView(_message.Message):
-    __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving")
+    __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving", "abandoned_threads")
     APP_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -1331,6 +1331,7 @@ class WorkerView(_message.Message):
     MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
     RUNNING_FIELD_NUMBER: _ClassVar[int]
     IS_LEAVING_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_THREADS_FIELD_NUMBER: _ClassVar[int]
     app: str
     release: str
     member: str
@@ -1341,7 +1342,8 @@ class WorkerView(_message.Message):
     max_steps: int
     running: int
     is_leaving: bool
-    def __init__(self, app: _Optional[str] = ..., release: _Optional[str] = ..., member: _Optional[str] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., identity: _Optional[str] = ..., since: _Optional[int] = ..., max_steps: _Optional[int] = ..., running: _Optional[int] = ..., is_leaving: bool = ...) -> None: ...
+    abandoned_threads: int
+    def __init__(self, app: _Optional[str] = ..., release: _Optional[str] = ..., member: _Optional[str] = ..., hostname: _Optional[str] = ..., pid: _Optional[int] = ..., identity: _Optional[str] = ..., since: _Optional[int] = ..., max_steps: _Optional[int] = ..., running: _Optional[int] = ..., is_leaving: bool = ..., abandoned_threads: _Optional[int] = ...) -> None: ...
 
 class CachedView(_message.Message):
     __slots__ = ("node", "run_id", "path", "made_at", "until", "size", "parts")
