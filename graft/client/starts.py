@@ -77,8 +77,15 @@ class StartStream:
         self._unsent = bytearray()
         self._wakeup = trio.Event()  # set when there is data to send, or the stream ends
         self._replied_at = -math.inf
-        self.is_open = self._is_used = True
+        self._is_closed = False
+        self._is_used = True
         nursery.start_soon(self._run)
+
+    @property
+    def is_open(self) -> bool:
+        """False also after GOAWAY, so that steady starts do not keep a proxy's old process alive."""
+        is_retired = self._stream is not None and self._stream.protocol.going_away.is_set()
+        return not (self._is_closed or is_retired)
 
     def accepts(self, request: pb.StartRequest) -> bool:
         """Return whether the request can use the stream. Replies are matched by run id, so it must be unique."""
@@ -112,7 +119,7 @@ class StartStream:
         except* GraftError as group:
             error = first_error(group)
         finally:
-            self.is_open = False
+            self._is_closed = True
             for pending in self._pending.values():
                 pending.end(error)
 
@@ -156,7 +163,7 @@ class StartStream:
         while self._is_used or self._pending:
             self._is_used = False
             await trio.sleep(IDLE_SECONDS)
-        self.is_open = False
+        self._is_closed = True
         stream.close()
 
     def _on_reply(self, data: bytes) -> None:

@@ -36,7 +36,7 @@ from graft.transport.breaker import CircuitBreaker
 from graft.transport.bridge import QUEUE_CAPACITY, unwrap
 from graft.transport.compatibility import ReplyCodec, missing_method
 from graft.transport.health import CHECK
-from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, request_headers
+from graft.transport.http2 import ACCEPT_ENCODING, GraftProtocol, Signal, StreamRefused, request_headers
 from graft.transport.limits import Limits
 from graft.transport.lineage import SupersededClusters
 from graft.transport.methods import METHODS, Method
@@ -56,6 +56,10 @@ HTTP_STATUSES: Final = {
     **dict.fromkeys(("429", "502", "503", "504"), Status.UNAVAILABLE),
 }
 """gRPC's interpretation of HTTP errors, which come from proxies."""
+PROXY_HINT: Final = (
+    "a proxy in front of the member must not limit the size or duration of a request: pass TCP through, or set "
+    "`client_max_body_size 0` in nginx and `readTimeout: 0` in Traefik"
+)
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +87,10 @@ class ClientCall:
 
     Every error is raised by the iterator, after the replies that preceded it. Data is acknowledged only as it is read,
     so a slow reader applies backpressure to the server.
+
+    Attributes:
+        going_away: Set when the server or a proxy retires the connection. An endless call should then be reopened.
+        was_reset: Whether the stream was aborted while its connection stayed open, as a proxy does to enforce a limit.
     """
 
     def __init__(
@@ -95,6 +103,8 @@ class ClientCall:
         superseded: SupersededClusters,
         opening: trio.Semaphore,
     ) -> None:
+        self.going_away = protocol.going_away
+        self.was_reset = False
         self._namespace, self._superseded, self._opening = namespace, superseded, opening
         self._protocol, self._connection = protocol, protocol.connection
         self._address, self._method, self._seconds = address, method, seconds
@@ -143,6 +153,8 @@ class ClientCall:
             await self._opening.acquire()
         try:
             while True:
+                if self.going_away.is_set():
+                    raise StreamRefused
                 await self._check_open()
                 id = connection.h2.get_next_available_stream_id()
                 with suppress(TooManyStreamsError):
@@ -232,7 +244,11 @@ class ClientCall:
 
     def cancel(self, error: Exception) -> None:
         """Handle a stream reset or a lost connection."""
-        self._finish(self._unreachable(error))
+        failure = self._unreachable(error)
+        if failure.sent and not self._is_finished and not self._connection.is_closing():
+            self.was_reset = True
+            failure.hint = PROXY_HINT
+        self._finish(failure)
 
     def unacked_size(self) -> int:
         return sum(size for _, size in self._unread)
@@ -241,7 +257,10 @@ class ClientCall:
         self._superseded.record(self._stream.headers)
         headers = dict(self._stream.headers)
         status, content_type = headers.get(":status", ""), headers.get("content-type")
-        if status != "200":
+        if status == "413":
+            text = f"{self._address}: a proxy refused the request as too large (HTTP status 413)"
+            self._finish(Rejected(text, reason="too_large", hint=PROXY_HINT))
+        elif status != "200":
             self._finish(self._status_error(HTTP_STATUSES.get(status, Status.UNKNOWN), f"HTTP status {status}"))
         elif "grpc-status" not in headers and content_type not in ("application/grpc", "application/grpc+proto"):
             self._finish(self._status_error(Status.UNKNOWN, f"the response has the content type {content_type}"))
@@ -319,7 +338,8 @@ class ClientCall:
         return status_to_error(status, message, trailers, self._address)
 
     def _unreachable(self, reason: object) -> Unreachable:
-        return Unreachable(f"{self._address}: {reason}", address=self._address)
+        is_refused = isinstance(reason, StreamRefused)
+        return Unreachable(f"{self._address}: {reason}", address=self._address, sent=not is_refused)
 
 
 # The connection
@@ -385,6 +405,7 @@ class Channel:
         )
         self._connect_lock = trio.Lock()
         self._protocol: GraftProtocol | None = None
+        self._protocols: list[GraftProtocol] = []  # the current one, and those that are finishing their streams
         self._is_closed = False
         self._streams = 0  # including those that wait for a slot
         self._stream_slots = trio.CapacityLimiter(1)
@@ -434,7 +455,7 @@ class Channel:
         request: Any | AsyncIterable[Any],
         *,
         timeout: float | None = None,  # noqa: ASYNC109
-    ) -> AsyncIterator[AsyncIterator[Any]]:
+    ) -> AsyncIterator[ClientCall]:
         """Make a streaming call and yield an iterator of replies. For a client stream, pass an async iterable.
 
         There is no timeout by default, since keepalive detects a dead server. The errors of `call` can also be raised
@@ -531,8 +552,8 @@ class Channel:
     def close(self) -> None:
         """Close the channel. Calls in progress raise Unreachable."""
         self._is_closed = True
-        if self._protocol is not None:
-            self._protocol.go_away(reason="closed locally")
+        for protocol in self._protocols:
+            protocol.go_away(reason="closed locally")
 
     # Connecting
 
@@ -559,7 +580,9 @@ class Channel:
 
     def _is_connected(self) -> bool:
         protocol = self._protocol
-        return protocol is not None and not protocol.lost.is_set() and not protocol.connection.is_closing()
+        if protocol is None or protocol.going_away.is_set():
+            return False
+        return not protocol.lost.is_set() and not protocol.connection.is_closing()
 
     async def _dial(self) -> None:
         address = parse_address(self.address)
@@ -598,6 +621,8 @@ class Channel:
         if not protocol.ready.is_set():
             raise self._handshake_error(protocol, problems)
         self._protocol, self.peer = protocol, peer
+        self._protocols = [earlier for earlier in self._protocols if not earlier.lost.is_set()]
+        self._protocols.append(protocol)
 
     def _handshake_error(self, protocol: GraftProtocol, problems: list[str]) -> Exception:
         """Return the error for a connection that the server closed before it was ready."""

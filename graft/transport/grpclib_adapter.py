@@ -19,8 +19,9 @@ from grpclib.encoding.proto import ProtoCodec
 from grpclib.events import _DispatchServerEvents
 from grpclib.reflection.service import ServerReflection
 from h2.connection import H2Connection
+from h2.errors import ErrorCodes
 from h2.events import Event
-from hyperframe.frame import Frame
+from hyperframe.frame import Frame, GoAwayFrame
 
 from graft.transport import framing
 from graft.transport.limits import Limits
@@ -33,6 +34,22 @@ class UntracedConnection(H2Connection):
 
     def _receive_frame(self, frame: Frame) -> list[Event]:
         vars(frame)["_body_repr"] = str
+        return super()._receive_frame(frame)
+
+
+class GoingAway(Event):
+    """A GOAWAY frame without an error. The streams up to `last_stream_id` may finish (RFC 9113, section 6.8)."""
+
+    def __init__(self, last_stream_id: int) -> None:
+        self.last_stream_id = last_stream_id
+
+
+class ClientConnection(UntracedConnection):
+    """A client's h2 connection. It hides a graceful GOAWAY from h2, which would reject every later frame."""
+
+    def _receive_frame(self, frame: Frame) -> list[Event]:
+        if isinstance(frame, GoAwayFrame) and frame.error_code == ErrorCodes.NO_ERROR:
+            return [GoingAway(frame.last_stream_id)]
         return super()._receive_frame(frame)
 
 

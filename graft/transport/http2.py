@@ -1,7 +1,8 @@
 """A hardened version of grpclib's HTTP/2 protocol.
 
 It advertises its limits, rate-limits control frames (ping, settings and reset floods are common attacks), ignores
-events that grpclib does not know, and negotiates gzip.
+events that grpclib does not know, and negotiates gzip. After a graceful GOAWAY, which a proxy sends when it reloads, a
+client lets its open streams finish.
 """
 
 from __future__ import annotations
@@ -33,14 +34,21 @@ from h2.settings import SettingCodes, Settings
 from h2.stream import StreamState
 
 from graft.transport.alerts import CERTIFICATE_REJECTED, alert_name
-from graft.transport.grpclib_adapter import UntracedConnection, make_configuration, max_inbound_window, partial_frame
+from graft.transport.grpclib_adapter import (
+    ClientConnection,
+    GoingAway,
+    UntracedConnection,
+    make_configuration,
+    max_inbound_window,
+    partial_frame,
+)
 from graft.transport.limits import Limits
 from graft.transport.methods import PACKAGE
 from graft.transport.sockets import SocketTransport
 
 log = logging.getLogger(__name__)
 
-CONTROL_EVENTS = (PingReceived, RemoteSettingsChanged, StreamReset)
+CONTROL_EVENTS = (PingReceived, RemoteSettingsChanged, StreamReset, GoingAway)
 ACCEPT_ENCODING = ("grpc-accept-encoding", "identity,gzip")
 CONTROL_SECONDS = 10.0
 MAX_FRAME_BYTES = 256 * 1024
@@ -80,6 +88,13 @@ def request_headers(method: str, scheme: str = "https", authority: str = "graft"
     ]
 
 
+class StreamRefused(ConnectionError):
+    """The server has not processed a stream, so its request can be repeated on another connection."""
+
+    def __init__(self) -> None:
+        super().__init__("the connection is being shut down")
+
+
 class Signal:
     """A stand-in for an asyncio.Event that runs a callback when grpclib sets it."""
 
@@ -106,12 +121,12 @@ class GraftStream(Stream):
 
 class GraftConnection(Connection):
     caller: Any = None  # the authenticated client; server side only
+    stream_close_waiter: Any  # grpclib sets it whenever a stream is released
 
     def __init__(self, h2: H2Connection, transport: SocketTransport, config: Configuration, limits: Limits) -> None:
         super().__init__(h2, transport, config=config)
         self.h2, self.transport, self.limits = h2, transport, limits
         self.stream_released = trio.lowlevel.ParkingLot()  # calls that are waiting for a free stream
-        self.stream_close_waiter: Any = Signal(self.stream_released.unpark_all)
 
     def create_stream(self, **arguments: Any) -> GraftStream:
         stream = GraftStream(self, self.h2, self.transport, **arguments)
@@ -154,6 +169,7 @@ class GraftProtocol(H2Protocol):
         super().__init__(handler, make_configuration(limits, client_side=client_side), _h2_config(client_side))
         self.limits, self.on_violation = limits, on_violation
         self.ready = trio.Event()  # set on the peer's first HTTP/2 event
+        self.going_away = trio.Event()  # set once the server accepts no new streams; client side only
         self.lost = trio.Event()
         self._keepalive_timeout_seconds = limits.keepalive_timeout_seconds
         self._data_arrived = trio.Event()  # since the latest keepalive ping
@@ -168,7 +184,9 @@ class GraftProtocol(H2Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        limits, h2 = self.limits, UntracedConnection(config=self.h2_config)
+        limits = self.limits
+        h2_class = ClientConnection if self.h2_config.client_side else UntracedConnection
+        h2 = h2_class(config=self.h2_config)
         h2.local_settings = Settings(
             client=self.h2_config.client_side,
             initial_values={
@@ -185,6 +203,7 @@ class GraftProtocol(H2Protocol):
         h2.initiate_connection()
         h2.increment_flow_control_window(limits.connection_window_bytes - 65535)
         self.connection = GraftConnection(h2, transport, self.config, limits)
+        self.connection.stream_close_waiter = Signal(self._on_streams_changed)
         self.connection.flush()
         transport.start_soon(self._keep_alive)
         self.processor = _Processor(self.handler, self.connection)
@@ -213,6 +232,8 @@ class GraftProtocol(H2Protocol):
                 self._control_frames += 1
             if isinstance(event, PingAckReceived) and event.ping_data in self._pending_pings:
                 self._pending_pings[event.ping_data].set()
+            if isinstance(event, GoingAway):
+                self._drain(event.last_stream_id)
             try:
                 self.processor.process(event)
             except Exception:
@@ -226,9 +247,23 @@ class GraftProtocol(H2Protocol):
                 return self.reject("flood", f"more than {self.limits.max_controls} control frames in ten seconds")
             self._control_frames, self._counting_since = 0, now
 
+    def _drain(self, last_stream_id: int) -> None:
+        """Fail the streams that the server will not process, and let the others finish."""
+        self.going_away.set()
+        for id, stream in list(self.processor.streams.items()):
+            if id > last_stream_id and stream.wrapper is not None:
+                stream.wrapper.cancel(StreamRefused())
+        self._on_streams_changed()
+
+    def _on_streams_changed(self) -> None:
+        """Wake the calls that wait for a stream, and close a connection that has drained."""
+        self.connection.stream_released.unpark_all()
+        if self.going_away.is_set() and not self.processor.streams:
+            self.go_away()
+
     def _replenish_window(self) -> None:
         """Replenish a client's connection window, so that one unread stream cannot block the others."""
-        if self.h2_config.client_side:
+        if self.h2_config.client_side and not self.connection.is_closing():
             h2 = self.connection.h2
             window = max_inbound_window(h2)
             used = window - h2.inbound_flow_control_window
