@@ -324,6 +324,7 @@ class AttemptSettled(Command):
     is_in_doubt: Annotated[bool, Since(14)] = False  # the exception behind `error` shows a lost response
     has_committed: Annotated[bool, Since(14)] = False  # it failed after `graft.database` had committed
     thread: Annotated[int, Since(14)] = 0  # the `attempt_marker` of its function, if that is still running
+    grace_ms: Annotated[int, Since(14)] = 0  # it is lost only if its worker does not reclaim it within this time
 
 
 class AttemptId(NamedTuple):
@@ -801,6 +802,19 @@ class ClaimAttempt(Command):
     tag = 103
     since_version = 13
     attempt: AttemptId
+
+
+class ReclaimAttempt(Command):
+    """Give an attempt to the member that its worker has reconnected to. Idempotent by `epoch`."""
+
+    tag = 150
+    since_version = 14
+    app: str  # as in `ConfirmEnded`
+    attempt: AttemptId  # with its first token
+    origin: int  # the incarnation that it started on
+    epoch: int  # counts the worker's requests for this attempt, so that a delayed one cannot take it back
+    member: str
+    incarnation: int
 
 
 class RejectMessage(Command):

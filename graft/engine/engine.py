@@ -24,6 +24,7 @@ from graft.engine import (
     jobs,
     loops,
     members,
+    reclaims,
     run_counts,
     scopes,
     steps,
@@ -74,6 +75,7 @@ from graft.engine.commands import (
     PassMessages,
     PauseRun,
     PauseSchedule,
+    ReclaimAttempt,
     RecordLateResult,
     RegisterMember,
     RegisterPlan,
@@ -314,6 +316,8 @@ class Engine:
         step = self.state.steps.get((command.run, command.scope, command.ordinal))
         if command.prediction is not None:
             return predictions.settle(self.state, step, command, scopes.run_agenda)
+        if step is not None and reclaims.try_detach(self.state, step, command):
+            return None
         rejection = steps.settle(self.state, step, command)
         if command.cache_key and rejection is None and step is not None:
             cache.store_result(self.state, step, command, replaced)
@@ -740,6 +744,8 @@ def _due(engine: Engine, command: TimersDue) -> list[Section]:
             if timer == (s.refill_at, *REFILL_TIMER):
                 s.refill_at = 0
                 continue
+            if not wall and reclaims.expires_at(s, timer[1:], timer[0]):
+                sections.append((timer[1], partial(reclaims.expire, s, timer[1:], timer[0])))
             run = s.runs.get(timer[1])
             if run is not None and not run.paused:
                 by_run.setdefault(timer[1], []).append(timer)
@@ -805,6 +811,10 @@ def _confirm_stopped(engine: Engine, command: ConfirmStopped) -> list[Section]:
 
 def _claim(engine: Engine, command: ClaimAttempt) -> list[Section]:
     return [(command.attempt.run, partial(uncertainty.claim, engine.state, command.attempt))]
+
+
+def _reclaim(engine: Engine, command: ReclaimAttempt) -> list[Section]:
+    return [(command.attempt.run, partial(reclaims.reclaim, engine.state, command))]
 
 
 def _record_late_result(engine: Engine, command: RecordLateResult) -> list[Section]:
@@ -912,6 +922,7 @@ _SECTIONS: Final[dict[type[Command], Callable[[Engine, Any], list[Section]]]] = 
     RemoveDeployment: _single_section(Engine._undeploy),
     RegisterRelease: _single_section(Engine._register_release),
     ClaimAttempt: _claim,
+    ReclaimAttempt: _reclaim,
     ConfirmEnded: _confirm_ended,
     RenewHolds: _renew_holds,
     MoveRun: _on_state(releases.move_on_request),

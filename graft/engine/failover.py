@@ -69,6 +69,7 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     for step in live:
         s.edit(step)
         step.token += 1 << suspects.FAILOVER_SHIFT
+        step.custody = None  # The lost history may have replaced the attempt.
         step.awaits_claim = False  # The claim may be in the lost history.
         if suspects.may_have_run(s, step):
             _suspect_step(s, step)

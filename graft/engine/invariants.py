@@ -98,14 +98,16 @@ def nothing_outlives_its_scope(s: State) -> None:
 
 
 def attempt_index_matches_records(s: State) -> None:
-    """Check that `Step.member` is set exactly during an attempt, and is live unless the attempt is a job."""
+    """Check that `Step.member` is set exactly during an attempt, and is live unless that is a job or is detached."""
     expected: dict[str, set[tuple[int, int, int]]] = {member: set() for member in s.attempts}
     for step in s.steps.values():
         statuses = ("running", "cancelling", "uncertain") if step.job else ("running", "cancelling")
         has_attempt = step.status in statuses and step.child == NONE
         assert bool(step.member) == has_attempt, f"{step}: member"
         if has_attempt:
-            assert step.job or s.is_attached(step), f"{step} is running on a dead incarnation"
+            assert step.job or step.grace_until or s.is_attached(step), f"{step} is running on a dead incarnation"
+            if step.grace_until:
+                assert (step.grace_until, step.run, step.scope, step.ordinal) in s.timers, f"{step} is detached forever"
             expected[step.member].add((step.run, step.scope, step.ordinal))
     assert expected == {member: set(keys) for member, keys in s.attempts.items()}, "index of attempts"
 
@@ -524,7 +526,10 @@ def app_runs_follow_their_releases(s: State) -> None:
         if step.member:
             assert bool(step.release) == bool(s.release_name(run)), f"the release of {step} does not match {run}"
         if step.member and step.release and s.node_of(step).effect == "once":
-            markers = (attempt_marker(step.run, step.scope, step.ordinal, step.token), uncertainty.ENDED_ON_WORKER)
+            markers = (
+                attempt_marker(step.run, step.scope, step.ordinal, step.worker_token),
+                uncertainty.ENDED_ON_WORKER,
+            )
             assert step.orphan in markers, f"{step} could be repeated while it is still running"
         if s.meta.is_behind:
             continue

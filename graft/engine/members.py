@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import dispatch, steps, uncertainty
+from graft.engine import dispatch, reclaims, steps, uncertainty
 from graft.engine.commands import (
     FAIR_RULES,
     AttemptSettled,
@@ -132,11 +132,11 @@ def forget(s: State, command: ForgetMember) -> str | None:
 
 
 def lose_attempts(s: State, member: str, run_no: int) -> str | None:
-    """Settle a run's attempts on dead incarnations of `member` as lost. External jobs are handed over instead."""
+    """Settle a run's attempts on dead incarnations of `member` as lost, unless they can outlive it."""
     for key in sorted(key for key in s.attempts.get(member, ()) if key[0] == run_no):
         step = s.steps[key]
         assert step.member == member, f"{step} is not on {member}"
-        if not (step.job or s.is_attached(step)):
+        if not (step.job or step.grace_until or s.is_attached(step)):
             error = None
             is_once_here = s.node_of(step).effect == "once" and not step.release
             if is_once_here and uncertainty.unconfirmed_member(s, step.incarnation):
@@ -145,7 +145,10 @@ def lose_attempts(s: State, member: str, run_no: int) -> str | None:
                 s.index_orphan(step)
             elif step.awaits_claim:
                 error = ErrorRecord(NO_WORKER, f"{member} was lost before a worker had started the step")
-            rejection = steps.settle(s, step, AttemptSettled(*key, token=step.token, status="lost", error=error))
+            loss = AttemptSettled(*key, token=step.token, status="lost", error=error)
+            if reclaims.try_detach(s, step, loss):
+                continue
+            rejection = steps.settle(s, step, loss)
             assert rejection is None, f"{step} cannot be lost: {rejection}"
     return None
 

@@ -389,6 +389,11 @@ class Run(Record):
         number = digest(id.encode())
         return self.status in FINAL and any(answer.number == number for answer in self.buffered_answers)
 
+    @property
+    def revision(self) -> int:
+        """A number that increases with each manual retry and each change of plan."""
+        return self.generation + len(self.previous_plans)
+
     def plan_at(self, number: int) -> str:
         """Return the hash of the run's plan with this index, counting from its first."""
         return self.previous_plans[number] if number < len(self.previous_plans) else self.plan
@@ -582,6 +587,20 @@ class LastHeartbeat(NamedTuple):
     value: bytes
 
 
+class Custody(NamedTuple):
+    """A worker's right to reclaim an attempt (`graft.engine.reclaims`)."""
+
+    # The token and the incarnation with which the attempt started. The incarnation is random, so it tells the attempt
+    # from those of any other store, whose runs may have the same numbers and ids.
+    token: int
+    origin: int
+    grace_ms: int
+    revision: int  # `Run.revision` at its start
+    epoch: int = 0  # of its latest reclaim
+    expires: int = 0  # while it is detached, the engine time at which it is lost
+    cause: str = ""  # the title of that loss
+
+
 class Step(Record):
     """One instance of a node, identified by its scope and ordinal.
 
@@ -664,9 +683,25 @@ class Step(Record):
     inner_orphans: tuple[int, ...] = ()  # of a sub-flow with an undo: the `orphan` of each finished step inside it
     threads: tuple[int, ...] = ()  # the `attempt_marker` of each abandoned thread that it must not overlap
     returned_thread: int = 0  # the marker of a thread that ended before its attempt settled
+    custody: Custody | None = None  # of its latest attempt, until the worker has reported that attempt's end
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)
+
+    @property
+    def worker_token(self) -> int:
+        """The token by which a worker knows the latest attempt. Unlike `token`, a reclaim does not change it."""
+        return self.token if self.custody is None else self.custody.token
+
+    @property
+    def is_reclaimed(self) -> bool:
+        """True if the latest attempt came to its member from a worker, so that the member must not start it."""
+        return self.custody is not None and self.custody.epoch > 0
+
+    @property
+    def grace_until(self) -> int:
+        """The engine time at which its detached attempt is lost, or 0."""
+        return self.custody.expires if self.custody is not None and self.member else 0
 
     @property
     def has_unreported_effect(self) -> bool:

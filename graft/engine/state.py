@@ -910,6 +910,8 @@ class State:
             self.set_timer(step.due, *key)
         if step.deadline:
             self.set_timer(step.deadline, *key)
+        if step.grace_until:
+            self.set_timer(step.grace_until, *key)
         if step.wake:
             self.set_wake(step.wake, *key)
         if step.awaits_answer:

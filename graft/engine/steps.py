@@ -86,6 +86,7 @@ from graft.engine.records import (
     NONE,
     OUT,
     RAISED,
+    Custody,
     Member,
     Meter,
     Scope,
@@ -109,7 +110,7 @@ from graft.engine.scheduler.wait_index import SLEEPS
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
-from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT
+from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT, grace_slot
 from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
@@ -157,6 +158,9 @@ FINISHING_RULES: Final = 11
 """The rules from which a failing map lets its running `once` items finish."""
 
 FINISHING_MS: Final = 60_000  # the time that they get
+
+RECLAIM_RULES: Final = 11
+"""The rules from which a worker can reclaim an attempt (`graft.engine.reclaims`)."""
 
 GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
@@ -226,7 +230,7 @@ def become_ready(s: State, step: Step) -> None:
         s.move(step, "doubt", EARLIER_GENERATION)
         s.agenda.append((CHECK, step))
         return
-    _start_total_timeout(s, step, node)
+    start_total_timeout(s, step, node)
     if needs_decision(node, level):
         s.effects.append(decide(s, step))
     else:
@@ -265,7 +269,7 @@ def _priority_of(s: State, step: Step, node: Node, level: int) -> int:
     return constant_priority(node) if loop is None else loop.priority
 
 
-def _start_total_timeout(s: State, step: Step, node: Node) -> None:
+def start_total_timeout(s: State, step: Step, node: Node) -> None:
     """Start a node's `total_timeout`, which its items and iterations share."""
     limit = node.total_timeout_ms
     if limit is not None and s.scope_of(step).node == NONE:
@@ -459,6 +463,7 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
         jobs.start(s, step, line.requirements.kind[1:])
     elif line.requirements.kind[0] == APP_SLOT:
         step.release = s.release_name(s.run_of(step))
+        step.custody = _custody(s, step, line.requirements.kind)
         if s.node_of(step).effect == "once":
             step.orphan = attempt_marker(*key, step.token)
             step.awaits_claim = True
@@ -468,6 +473,14 @@ def start(s: State, step: Step, member: str, line: QueueLine) -> None:
     s.effects.append(StartAttempt(key, step.token, step.attempt, member, step.incarnation))
     if items.ends_batch(s, step):
         s.agenda.append((FILL, s.scope_of(step)))
+
+
+def _custody(s: State, step: Step, kind: str) -> Custody | None:
+    """Return the right to reclaim a new attempt, unless the workers of its member could not use it."""
+    grace_ms = s.ledger.limit(step.member, grace_slot(kind))
+    if not grace_ms or s.meta.rules < RECLAIM_RULES:
+        return None
+    return Custody(step.token, step.incarnation, grace_ms, s.run_of(step).revision)
 
 
 def release(s: State, step: Step) -> None:
@@ -512,6 +525,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     step.due = 0
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
         step.orphan = 0
+    if not _may_still_run(command):
+        step.custody = None
     _store_artifacts(s, step, command.artifacts)
     _store_exception(s, step, command)
     if s.scope_of(step).history is not None and _settle_activation(s, step, command):
@@ -614,6 +629,7 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     elif is_uncertain and node.effect == "once":
         _mark_uncertain(s, step, command.error or LOST)
     elif restarts:
+        step.custody = None
         step.attempt -= 1
         enqueue(s, step, step.reason)
     elif is_refused:
@@ -718,7 +734,7 @@ def repeat(s: State, step: Step, reason: str, error: ErrorRecord | None) -> None
         park(s, step, f"{GAVE_UP}: {detail}")
         return
     if step.status == "uncertain":
-        _start_total_timeout(s, step, s.node_of(step))
+        start_total_timeout(s, step, s.node_of(step))
     s.move(step, "lose", reason)
     _join_queue(s, step)
 
@@ -770,14 +786,14 @@ def renew(s: State, step: Step, reason: str) -> None:
     step.attempt = step.lost = 0
     step.error = None
     if s.meta.rules >= 6:
-        _start_total_timeout(s, step, s.node_of(step))
+        start_total_timeout(s, step, s.node_of(step))
     enqueue(s, step, reason)
 
 
 def deliver_failure(s: State, step: Step) -> None:
     """Apply the retry policy to the exception of an uncertain step, which has turned out to have had no effect."""
     step.child = NONE
-    _start_total_timeout(s, step, s.node_of(step))
+    start_total_timeout(s, step, s.node_of(step))
     jitter = attempt_marker(*key_of(step), step.token)
     _fail_or_back_off(s, step, AttemptSettled(*key_of(step), step.token, "failed", jitter, error=step.error))
 

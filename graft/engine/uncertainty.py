@@ -208,11 +208,11 @@ def record_late_result(s: State, command: RecordLateResult) -> str | None:
     step = s.steps.get((attempt.run, attempt.scope, attempt.ordinal))
     if own is None or own.app != command.app or step is None or s.node_of(step).effect != "once":
         return "no such step"
-    if step.token == attempt.token and step.member:
+    if step.worker_token == attempt.token and step.member:
         # The worker has reconnected before its old member was declared down.
-        return steps.settle(s, step, AttemptSettled(*attempt, "succeeded", value=command.value))
+        return steps.settle(s, step, AttemptSettled(*steps.key_of(step), step.token, "succeeded", value=command.value))
     # After a retry, only the marker links the step to the attempt.
-    is_its_attempt = step.token == attempt.token or step.orphan == attempt_marker(*attempt)
+    is_its_attempt = step.worker_token == attempt.token or step.orphan == attempt_marker(*attempt)
     if is_its_attempt and step.has_unreported_effect and not step.is_confirmed:
         s.edit(step)
         step.is_confirmed = True

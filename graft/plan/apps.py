@@ -119,6 +119,14 @@ def abandoned_kind(kind: str) -> str:
     return f"{kind}!"
 
 
+def grace_slot(kind: str) -> str:
+    """Return the name of the entry among a member's slots which says that workers of a kind can reclaim attempts.
+
+    Its number is their grace period in milliseconds.
+    """
+    return f"{kind}:grace"
+
+
 def split_slot_kind(kind: str) -> AppRelease | None:
     """Return the release whose workers provide a kind of slot, or None if the member itself does."""
     if not kind.startswith(APP_SLOT):

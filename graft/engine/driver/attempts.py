@@ -171,7 +171,10 @@ class Attempts:
             return None
         if step.job:
             return self._start_job(effect, self._engine.state.jobs[step.job])
-        if step.status == "cancelling" and (effect.key, effect.token) not in self._running:
+        if step.is_reclaimed:
+            # It is running even if it was cancelled, and only its worker can report that it has stopped.
+            self._chunks.resume((effect.key, effect.token), step.stream_path, step.chunks)
+        elif step.status == "cancelling" and (effect.key, effect.token) not in self._running:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
         return RunAttempt(self._assigner.assignment(effect, page))
@@ -414,6 +417,7 @@ class Attempts:
             is_permanent=outcome.is_permanent,
             is_in_doubt=outcome.is_in_doubt,
             has_committed=outcome.has_committed,
+            grace_ms=outcome.grace_ms if status == "lost" else 0,
             thread=outcome.thread,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),

@@ -43,6 +43,11 @@ class ChunkQueue:
         self._streams.setdefault(attempt, _Stream(assignment.path)).unsent += chunks
         self._due[attempt] = None
 
+    def resume(self, attempt: Attempt, path: str, recorded: int) -> None:
+        """Continue the stream of a reclaimed attempt after the chunks that are in the log."""
+        if recorded:
+            self._streams.setdefault(attempt, _Stream(path, sent=recorded))
+
     def is_pending(self, attempt: Attempt) -> bool:
         return attempt in self._due or attempt in self._in_flight
 

@@ -119,6 +119,10 @@ class SlotLedger:
         """Return how many slots of an app are occupied by threads that have outlived their attempts."""
         return self._limits.get(member, {}).get(abandoned_kind(kind), 0)
 
+    def limit(self, member: str, kind: str) -> int:
+        """Return the number that a member with an open account has registered for a kind, or 0."""
+        return self._limits[member].get(kind, 0)
+
     def cluster_used(self, kind: str = TOTAL) -> int:
         return self._all.get(kind, 0)
 
