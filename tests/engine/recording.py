@@ -63,7 +63,7 @@ from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
-from tests.engine import test_backlog, test_peers, test_releases
+from tests.engine import test_backlog, test_peers, test_releases, test_threads
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -389,6 +389,16 @@ async def late_results(base: Path) -> None:
     shop.retry()
 
 
+async def threads(base: Path) -> None:
+    """Hold a retry for an abandoned thread, renew the hold, cancel the run, and release its undo."""
+    await trio.lowlevel.checkpoint()
+    shop, attempt = test_threads.booking(test_threads.RETRY | test_threads.UNDO)
+    test_threads.time_out(shop, attempt)
+    test_threads.renew(shop)
+    shop.cancel()
+    test_releases.confirm(shop, attempt)
+
+
 async def releases(base: Path) -> None:
     """Claim, lose and confirm a `once` attempt, park its run on a new release, roll that back, and move the run."""
     await trio.lowlevel.checkpoint()
@@ -533,6 +543,7 @@ TOGETHER: Final = {
     "standbys": standbys,
     "log_chunks": log_chunks,
     "members": members,
+    "threads": threads,
     "tokens": tokens,
     "home": home,
     "orphans": orphans,

@@ -250,6 +250,7 @@ def change_members(cluster, runs):
     cluster.accept(c.AnnounceLeader("m"))
     cluster.accept(c.MemberDown("m", cluster.incarnation))
     cluster.accept(c.ConfirmStopped(cluster.incarnation))
+    cluster.accept(c.RenewHolds((attempt[:3],)))
     cluster.accept(c.ConfirmEnded("shop", (attempt,)))
     cluster.accept(c.ResolveStep(once, 0, 0, had_effect=False))
     cluster.apply(c.RecordLateResult("shop", attempt, b"1"))

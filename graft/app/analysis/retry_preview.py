@@ -41,7 +41,7 @@ from graft.plan.added_nodes import GROUP
 from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
-from graft.statuses import ANSWERS, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
+from graft.statuses import ANSWERS, AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView
@@ -87,7 +87,7 @@ class ReopenedScope(msgspec.Struct, frozen=True):
 
 
 def parked_steps(view: RunView) -> list[StepView]:
-    """Return the steps that gave up and are waiting for a manual retry."""
+    """Return the steps that a manual retry continues: they gave up, or wait for an abandoned thread."""
     waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
     waiting = [step for step in waiting if not step.awaits_run]
     return [
@@ -283,8 +283,13 @@ def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None =
     if view.is_parked_by_exception:
         return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}", *_file_changed(view)]
     if view.status not in FINAL:
-        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
-        return [f"retry {view.run_id} ({view.name}): resets the attempts of {join_names(parked)}", *_file_changed(view)]
+        waiting = [step for step in parked_steps(view) if path in (None, step.path)]
+        actions = []
+        if parked := [step.path for step in waiting if step.reason != AWAITS_THREAD]:
+            actions.append(f"resets the attempts of {join_names(parked)}")
+        if held := [step.path for step in waiting if step.reason == AWAITS_THREAD]:
+            actions.append(f"starts {join_names(held)}, although a thread may still be running")
+        return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}", *_file_changed(view)]
     scopes = list(reopened_scopes(view, path, effect))
     root, undone = scopes[0], undone_steps(view.steps)
     rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
