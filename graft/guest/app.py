@@ -167,7 +167,11 @@ class App:
     @property
     def release(self) -> str:
         """The release that this process has."""
-        return self._release or default_release(self._source_digests)
+        return self._release or self._code_digest()
+
+    def _code_digest(self) -> str:
+        """Return a digest of the flows' files, as they were imported, and of Graft's version."""
+        return default_release(self._source_digests)
 
     @property
     def directory(self) -> Path:

@@ -76,6 +76,12 @@ class Attachment:
         self._state: WorkerState | None = None  # set by `run`
         self._connecting = trio.CancelScope()  # cancelled when the worker leaves
 
+    @property
+    def is_attached(self) -> bool:
+        """True if a member can send it steps. Any thread may read this."""
+        sessions = () if self._state is None else tuple(self._state.sessions)
+        return any(session.registered.is_set() and not session.released.is_set() for session in sessions)
+
     def worker_settings(self) -> WorkerSettings:
         """Return the settings with which the worker must be opened. Its logs go to the member."""
         return WorkerSettings(file_dir=self._files.blobs.directory)

@@ -13,7 +13,7 @@ import shutil
 import tempfile
 import threading
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 from attrs import evolve
@@ -29,12 +29,18 @@ from graft.sdk.calls import post
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
 
+if TYPE_CHECKING:
+    from graft.guest.children.parent import ParentLink
+    from graft.guest.children.pool import PoolOptions
+
 
 class Presence:
     """The state of one app in this process."""
 
     def __init__(self, app: Declarations) -> None:
         self.location_override: Location | None = None  # from the command line
+        self.children: PoolOptions | None = None  # set by `graft worker --processes`
+        self.parent: ParentLink | None = None  # set in each of its children
         self._app = app
         self._lock = threading.Lock()
         self._entry: EnteredApp | None = None  # set while the app is entered or under test
@@ -47,6 +53,10 @@ class Presence:
     @property
     def is_entered(self) -> bool:
         return self._entry is not None
+
+    @property
+    def worker(self) -> WorkerThread | None:
+        return self._worker
 
     def location(self) -> Location:
         """Return the location in which the app was entered, or would be. Raises UsageError after a fork."""
@@ -147,7 +157,7 @@ class Presence:
 
     async def _start_worker(self, waiter: Waiter, loop: Loop) -> None:
         assert self._entry is not None, "the app is registered first, since a task may start before this returns"
-        self._worker = WorkerThread(self._app, self._entry.location, loop)
+        self._worker = WorkerThread(self._app, self._entry.location, loop, self.children, self.parent)
         try:
             await self._worker.wait_started(waiter)
         except BaseException:

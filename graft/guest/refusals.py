@@ -10,7 +10,10 @@ from graft.plan import Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.records import CODE
 
-_EXECUTOR_HINT: Final = "an app runs its steps in its own processes: remove the option, or deploy this flow instead"
+_EXECUTOR_HINT: Final = (
+    "an app runs its steps in its own processes: remove the option, or deploy this flow instead; "
+    "`graft worker --processes N` runs each task in a child process"
+)
 _PLACEMENT_HINT: Final = (
     "any worker of the app may run any of its steps: limit them with `max_steps` or `uses`, or give them a separate app"
 )

@@ -8,17 +8,21 @@ import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from graft.errors import UsageError
 from graft.guest.app import App
 from graft.sdk.apps import describe_location
 
-if TYPE_CHECKING:
-    from graft.app.interrupts import Interrupts
-
 Lifespan = AbstractContextManager[object] | AbstractAsyncContextManager[object]
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
+
+class StopRequests(Protocol):
+    """A source of requests to stop, such as `graft.app.interrupts.Interrupts`."""
+
+    def listen(self, on_first: Callable[[], None], on_second: Callable[[], None]) -> None:
+        """Replace the callbacks for the first and the second request."""
 
 
 def make_lifespan(target: str, value: object, app: App) -> Lifespan:
@@ -43,7 +47,7 @@ def _is_context_manager(value: object) -> bool:
     return isinstance(value, (AbstractContextManager, AbstractAsyncContextManager))
 
 
-def run_worker(app: App, lifespan: Lifespan | None, interrupts: Interrupts, notify: Callable[[str], None]) -> None:
+def run_worker(app: App, lifespan: Lifespan | None, interrupts: StopRequests, notify: Callable[[str], None]) -> None:
     """Work until a signal arrives, with async tasks on an asyncio loop in this thread. A second one cancels steps."""
     with ExitStack() as stack:
         if not isinstance(lifespan, AbstractAsyncContextManager | None):
@@ -57,7 +61,7 @@ def run_worker(app: App, lifespan: Lifespan | None, interrupts: Interrupts, noti
 async def _work(
     app: App,
     lifespan: AbstractAsyncContextManager[object] | None,
-    interrupts: Interrupts,
+    interrupts: StopRequests,
     notify: Callable[[str], None],
 ) -> None:
     loop = asyncio.get_running_loop()

@@ -29,6 +29,8 @@ from graft.sdk.waiters import BLOCKING, Waiter, is_trio
 
 if TYPE_CHECKING:
     from graft.guest.attachment import Attachment, ReleaseOffer
+    from graft.guest.children.parent import ParentLink
+    from graft.guest.children.pool import PoolOptions
     from graft.guest.process import Guest
     from graft_dsl.python.steps import FlowFunction
 
@@ -65,15 +67,29 @@ def current_loop() -> Loop:
 
 
 class WorkerThread:
-    """A worker of an app, which starts at once. It is restarted if it fails after it has first attached."""
+    """A worker of an app, which starts at once. It is restarted if it fails after it has first attached.
 
-    def __init__(self, app: Declarations, location: Location, loop: Loop) -> None:
+    With `children`, it runs tasks in child processes. With `parent`, it is such a child, and does not attach.
+    """
+
+    def __init__(
+        self,
+        app: Declarations,
+        location: Location,
+        loop: Loop,
+        children: PoolOptions | None = None,
+        parent: ParentLink | None = None,
+    ) -> None:
         if not (hasattr(select, "epoll") or hasattr(select, "kqueue")):  # Trio needs one, and patching removes both.
             raise UsageError(
                 f"the app {app.name} cannot be entered in a process that gevent or eventlet has patched",
                 hint="run its steps in an unpatched `graft worker MODULE:APP`; starting runs needs no entering",
             )
         self.loop = loop
+        self.own_loop: trio.lowlevel.TrioToken | None = None  # that of the thread, once it runs
+        self._children = children
+        self._parent = parent
+        self._attachment: Attachment | None = None
         self._app = app
         self._location = location
         self._started: Future[None] = Future()
@@ -96,6 +112,14 @@ class WorkerThread:
 
         guest = running_guest()
         return loop is not None and guest is not None and guest.app == self._app.name
+
+    def unready_reason(self) -> str:
+        """Return why the worker gets no steps, or an empty string. Any thread may call this."""
+        if self._drain_seconds is not None:
+            return "the worker is stopping"
+        if self._attachment is None or not self._started.done():
+            return "the worker is starting"
+        return "" if self._attachment.is_attached else "the worker is not connected to a server"
 
     async def wait_started(self, waiter: Waiter) -> None:
         """Wait until the release is registered, or raise the error that prevented it."""
@@ -139,6 +163,9 @@ class WorkerThread:
 
     def _run(self) -> None:
         try:
+            if self._parent is not None:
+                trio.run(self._serve_parent, self._parent)
+                return
             offer = self._app.offer()
             if self._location.is_temporary:
                 offer = evolve(offer, flows=tuple(evolve(flow, schedules=()) for flow in offer.flows))
@@ -154,7 +181,15 @@ class WorkerThread:
             _running.pop(self, None)
             self._stopped.set_result(None)
 
+    async def _serve_parent(self, parent: ParentLink) -> None:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(parent.serve, self._app.guest(self.loop))
+            self._started.set_result(None)
+            await self._wait_for(lambda: self._drain_seconds is not None)
+            nursery.cancel_scope.cancel()
+
     async def _serve_until_stopped(self, offer: ReleaseOffer) -> None:
+        self.own_loop = trio.lowlevel.current_trio_token()
         while self._drain_seconds is None:
             try:
                 await self._serve(offer)
@@ -173,8 +208,15 @@ class WorkerThread:
         guest = self._app.guest(self.loop, is_guarded=self._location.is_temporary)
         with tempfile.TemporaryDirectory(prefix="graft-app-", ignore_cleanup_errors=True) as directory:
             attachment = Attachment(offer, partial(connect, self._location), Path(directory))
+            self._attachment = attachment
             async with open_guest_worker(guest, attachment.worker_settings()) as worker, trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain_when_stopped, attachment, nursery.cancel_scope)
+                if self._children is not None:
+                    from graft.guest.children.pool import ChildPool
+
+                    pool = ChildPool(self._children, attachment.worker_settings().file_dir)
+                    await nursery.start(pool.run)
+                    worker.relay = pool
                 await nursery.start(attachment.run, worker)
                 if not self._started.done():
                     self._warn_about_storage()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+
+Timer = Literal["timeout", "heartbeat"]
 
 
 class CacheHit(msgspec.Struct, frozen=True):
@@ -97,6 +99,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     give_up: Callable[[Outcome], None] | None = None  # in an app: reports an outcome while the function still runs
     # In an app: called with True when the function outlives its attempt, and with False when it has returned.
     on_abandoned: Callable[[bool], None] | None = None
+    on_timer: Callable[[Timer], None] | None = None  # notifies the parent process that a timer starts, on any thread
 
     @property
     def is_restart(self) -> bool:

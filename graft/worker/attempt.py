@@ -22,7 +22,7 @@ from graft.plan.state import MAX_STATE_BYTES, StateField, validate_update
 from graft.plan.tags import TAG, escape, exported, may_hold_tags, view
 from graft.statuses import WARNING_PREFIX, OutcomeStatus
 from graft.values.json_data import encode_json
-from graft.worker.assignment import Assignment, Outcome, Settle
+from graft.worker.assignment import Assignment, Outcome, Settle, Timer
 from graft.worker.chunks import Emitter
 from graft.worker.failures import (
     DETAIL_CHARS,
@@ -234,6 +234,11 @@ class RunningAttempt:
     def start_timeout(self) -> None:
         if (limit := self.assignment.node.timeout_ms) is not None:
             self.scope.deadline = trio.current_time() + limit / 1000
+            self._report_timer("timeout")
+
+    def _report_timer(self, timer: Timer) -> None:
+        if self.assignment.on_timer is not None:
+            self.assignment.on_timer(timer)
 
     def set_waiting(self, is_waiting: bool) -> None:
         """Pause the timeout while Graft prepares the step's files, or resume it. Pauses nest."""
@@ -277,6 +282,7 @@ class RunningAttempt:
         """Record that the step's own code is starting."""
         if self.heartbeat is not None:
             self.heartbeat.start()
+            self._report_timer("heartbeat")
 
     def beat(self, text: str = "") -> None:
         """Record a heartbeat, if the node has `heartbeat`. Thread-safe."""
@@ -284,6 +290,8 @@ class RunningAttempt:
             self.heartbeat.beat(text)
             if self._pauses:  # a late heartbeat must not restart the timer
                 self.heartbeat.pause()
+            elif not self.heartbeat.is_missed:
+                self._report_timer("heartbeat")
 
     def keep_heartbeat(self, progress: object) -> None:
         """Keep the value of a heartbeat for the next attempt. Thread-safe.

@@ -12,12 +12,13 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 from msgspec.structs import replace
 
 from graft.ids import StepKey
+from graft.plan import Node
 from graft.plan.actions import Action, PythonAction
 from graft.plan.validators import is_validator
 from graft.usercode import Skip, TargetProblem
@@ -40,6 +41,16 @@ from graft.worker.settings import WorkerSettings
 from graft.worker.worker_process import OwnedProcess, WorkerProcess
 
 
+class Relay(Protocol):
+    """A runner of whole attempts in other processes, including their timers, their cache and their reports."""
+
+    def accepts(self, node: Node) -> bool:
+        """Return whether it runs the attempts of a node."""
+
+    async def run_attempt(self, attempt: RunningAttempt, on_progress: Callable[[ProgressNote], None]) -> Outcome:
+        """Return the outcome once the step's code has ended. Cancelling the attempt's scope stops the step."""
+
+
 class Worker:
     """A runner of attempts. Its methods must be called on the Trio thread, and never block.
 
@@ -49,6 +60,7 @@ class Worker:
     def __init__(
         self, nursery: trio.Nursery, tools: WorkerResources, process: WorkerProcess, mock_handler: Handler | None = None
     ) -> None:
+        self.relay: Relay | None = None
         self._nursery = nursery
         self._context = copy_context()  # attempts must not inherit context variables from the caller of `start`
         self._context.run(current.set, None)
@@ -83,6 +95,9 @@ class Worker:
         if self._closing or identity in self._attempts:
             return
         attempt = self._attempts[identity] = RunningAttempt(assignment, settle, self._resources)
+        if self.relay is not None and self.relay.accepts(assignment.node):
+            self._context.run(self._nursery.start_soon, self._run_relayed, self.relay, attempt, on_progress)
+            return
         attempt.monitor_heartbeats(on_progress)
         self._queued.append(attempt)
         self._context.run(self._nursery.start_soon, self._run_next)
@@ -118,6 +133,18 @@ class Worker:
             self._resources.grace_seconds = grace_ms / 1000
         for attempt in self._attempts.values():
             attempt.scope.cancel()
+
+    async def _run_relayed(
+        self, relay: Relay, attempt: RunningAttempt, on_progress: Callable[[ProgressNote], None] | None
+    ) -> None:
+        assignment = attempt.assignment
+        try:
+            outcome = await relay.run_attempt(attempt, on_progress or (lambda _: None))
+        finally:
+            attempt.close()
+            del self._attempts[assignment.key, assignment.token]
+        if not self._closing:
+            attempt.settle(assignment, outcome)
 
     async def _run_next(self) -> None:
         """Run the oldest queued attempt. Trio starts tasks in arbitrary order, but attempts must start in order."""

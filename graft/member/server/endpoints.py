@@ -9,20 +9,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from http import HTTPStatus
 from logging import INFO
 from typing import TYPE_CHECKING, Final
 
 import trio
 from starlette.responses import Response
-from starlette.types import Receive, Scope, Send
 
 from graft.interfaces import Counter, Gauge, Store, Usage
 from graft.observability.instruments import Reading, measure
 from graft.observability.prometheus import CONTENT_TYPE, MemberCollector
 from graft.service.metrics import collect_metrics
 from graft.transport.http.limits import HttpLimits
-from graft.transport.http.requests import text_response
+from graft.transport.http.probes import ReadOnlyEndpoints, probe_response
 from graft.transport.http.server import open_http
 from graft.transport.peers import PeerHub, PeerStatus
 from graft.version import __version__
@@ -87,7 +85,7 @@ async def open_endpoints(serving: MemberProcess, store: Store, hub: PeerHub) -> 
     """Serve the endpoints on `observability.http_listen`."""
     endpoints = MemberEndpoints(serving, store, hub)
     async with open_http(serving.settings.observability.http_listen, "observability.http_listen") as listener:
-        listener.serve(endpoints, HttpLimits())
+        listener.serve(ReadOnlyEndpoints(endpoints.by_path), HttpLimits())
         serving.http_addresses = listener.addresses
         addresses, paths = ", ".join(listener.addresses), ", ".join(endpoints.by_path)
         serving.log(INFO, f"{serving.identity.member} serves HTTP on {addresses}: {paths}")
@@ -95,33 +93,17 @@ async def open_endpoints(serving: MemberProcess, store: Store, hub: PeerHub) -> 
 
 
 class MemberEndpoints:
-    """The ASGI application of the read-only endpoints."""
+    """The handlers of the read-only endpoints."""
 
     def __init__(self, serving: MemberProcess, store: Store, hub: PeerHub) -> None:
         self._serving, self._store, self._hub = serving, store, hub
         self.by_path = {"/livez": self.live, "/readyz": self.ready, "/metrics": self.metrics}
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        response = await self._respond(scope["method"], scope["path"])
-        await response(scope, receive, send)
-
-    async def _respond(self, method: str, path: str) -> Response:
-        if path not in self.by_path:
-            return text_response(f"not found; available paths: {', '.join(self.by_path)}\n", HTTPStatus.NOT_FOUND)
-        if method not in ("GET", "HEAD"):
-            return text_response(
-                "method not allowed; use GET or HEAD\n", HTTPStatus.METHOD_NOT_ALLOWED, allow="GET, HEAD"
-            )
-        return await self.by_path[path]()
-
     async def live(self) -> Response:
-        return text_response("ok\n")
+        return probe_response(())
 
     async def ready(self) -> Response:
-        reasons = self._serving.unready_reasons()
-        if not reasons:
-            return text_response("ok\n")
-        return text_response("".join(f"{reason}\n" for reason in reasons), HTTPStatus.SERVICE_UNAVAILABLE)
+        return probe_response(self._serving.unready_reasons())
 
     async def metrics(self) -> Response:
         member = self._serving.member

@@ -4,6 +4,11 @@ from __future__ import annotations
 
 import atexit
 import gc
+import os
+import signal
+import sys
+from contextlib import ExitStack
+from pathlib import Path
 
 import click
 
@@ -12,13 +17,23 @@ from graft.app.interrupts import Interrupts
 from graft.app.location import Location
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import note
+from graft.errors import GraftError, UsageError
 from graft.platform.system import tune_memory
 
 
 @click.command("worker")
 @click.argument("target", metavar="MODULE:APP")
 @click.option(
-    "--max-steps", type=click.IntRange(min=1), metavar="N", help="Steps to run at a time (default: the app's)."
+    "--max-steps",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Steps to run at a time (default: --processes, or else the app's).",
+)
+@click.option(
+    "--processes", type=click.IntRange(min=1), metavar="N", help="Run each task alone in one of N child processes."
+)
+@click.option(
+    "--max-tasks", type=click.IntRange(min=1), metavar="N", help="Replace a child process after it has run N tasks."
 )
 @click.option("--drain", metavar="DURATION", help="How long to wait for running steps on exit (default: the app's).")
 @click.option(
@@ -26,15 +41,25 @@ from graft.platform.system import tune_memory
     metavar="MODULE:NAME",
     help="A sync or async context manager to work inside, or a function that returns one.",
 )
+@click.option("--probes", metavar="HOST:PORT", help="Serve /livez and /readyz over HTTP on this address.")
 @location_options
 @click.pass_context
 def command(
-    ctx: click.Context, target: str, max_steps: int | None, drain: str | None, lifespan: str | None, location: Location
+    ctx: click.Context,
+    target: str,
+    max_steps: int | None,
+    processes: int | None,
+    max_tasks: int | None,
+    drain: str | None,
+    lifespan: str | None,
+    probes: str | None,
+    location: Location,
 ) -> int:
     """Run the flows and tasks of a `graft.App` until stopped.
 
     MODULE:APP names the app, as in shop.flows:app. It is imported from the current directory or the environment. A
     location on the command line overrides the app's. Async tasks run on an asyncio loop, and other tasks in threads.
+    With --processes, a task that crashes, hangs or holds the GIL affects no other task.
 
     SIGTERM or Ctrl-C waits for the running steps, and then exits with code 0. A second signal cancels them. Either
     way, unfinished runs continue on other workers.
@@ -43,16 +68,45 @@ def command(
     from graft.guest.loading import load_app, load_object
     from graft.guest.standalone import make_lifespan, run_worker
 
+    if max_tasks is not None and processes is None:
+        raise UsageError("--max-tasks applies only to child processes", hint="add --processes N")
     drain_seconds = None if drain is None else parse_drain(drain)
     tune_memory()
     atexit.unregister(gc.freeze)  # A task may leave a file open that only the garbage collector flushes.
-    with Interrupts() as interrupts:
+
+    # Children repeat the import, so they need the state from before it.
+    environment = dict(os.environb)
+    import_path = tuple(sys.path)
+    directory = Path.cwd()
+    failures: list[GraftError] = []
+
+    def stop_with(error: GraftError) -> None:
+        if not (failures or interrupts.count):
+            failures.append(error)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    with Interrupts() as interrupts, ExitStack() as stack:
         app = load_app(target)
         app.presence.location_override = with_app_location(ctx, location, app.location_arguments)
-        if max_steps is not None:
-            app.max_steps = max_steps
+        app.max_steps = max_steps or processes or app.max_steps
         if drain_seconds is not None:
             app.drain_seconds = drain_seconds
+        if processes is not None:
+            from graft.guest.children.messages import Setup
+            from graft.guest.children.pool import PoolOptions
+
+            if app.presence.is_entered:
+                hint = "let the worker or its --lifespan enter the app"
+                raise UsageError(f"--processes cannot apply, because importing {target} enters the app", hint=hint)
+            setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
+            app.presence.children = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with)
+        if probes is not None:
+            from graft.guest.probes import serve_probes
+
+            addresses = stack.enter_context(serve_probes(probes, app.presence))
+            note(f"serving /livez and /readyz on {', '.join(addresses)}")
         manager = None if lifespan is None else make_lifespan(lifespan, load_object(lifespan), app)
         run_worker(app, manager, interrupts, note)
+    if failures:
+        raise failures[0]
     return exit_codes.SUCCEEDED
