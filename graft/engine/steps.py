@@ -110,7 +110,7 @@ from graft.engine.scheduler.wait_index import SLEEPS
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
-from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT, grace_slot
+from graft.plan.apps import APP_SLOT, NO_WORKER, REPLAY, WORKER_LEFT, grace_slot, is_worker_loss
 from graft.plan.calls import is_function
 from graft.plan.error_types import PREEMPTED
 from graft.statuses import (
@@ -165,6 +165,9 @@ RECLAIM_RULES: Final = 11
 GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
 TIMEOUT_TITLE: Final = "total_timeout was over"
+LOST_WORKER_RULES: Final = 11
+"""From these rules on, a step that parks after losing the workers of its app keeps the error that names the last."""
+
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
 
 
@@ -766,7 +769,7 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
         return error, f"{step.lost} attempts were cut off before it happened"
     if error is not None and jobs.is_preemption(s, error):
         return error, f"its job was preempted {step.lost} times"
-    if error is not None and _is_host_loss(s, error):
+    if error is not None and (_is_host_loss(s, error) or (is_worker_loss(error) and s.meta.rules >= LOST_WORKER_RULES)):
         return error, f"it was lost {step.lost} times; {error.title}"[:200]
     return LOST, f"it lost its member {step.lost} times"
 

@@ -9,10 +9,14 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from graft.errors import UsageError
 from graft.namespaces import namespace_of, qualify
+from graft.statuses import LOST_MEMBER
+
+if TYPE_CHECKING:
+    from graft.plan.records import ErrorRecord
 
 APPS_SINCE: Final = 13
 """The first cluster version that supports apps."""
@@ -31,6 +35,8 @@ VACANCY_MS: Final = 30_000
 APP_SLOT: Final = "&"
 """The first character of the slot kinds of apps."""
 _FUNCTIONS: Final = ":flows"
+_WORKER: Final = "the worker "
+_NAMED_WORKER: Final = re.compile(rf"{_WORKER}\S*:\d+ of ")
 
 # The error types with which an attempt on a worker can end, in addition to `lost_member` for a worker that vanished.
 NO_WORKER: Final = "no_worker"
@@ -133,6 +139,16 @@ def split_slot_kind(kind: str) -> AppRelease | None:
         return None
     app, _, release = kind.removeprefix(APP_SLOT).removesuffix(_FUNCTIONS).partition("@")
     return AppRelease(app, release)
+
+
+def describe_worker(app: str, hostname: str, pid: int) -> str:
+    """Return the phrase with which the errors about a worker begin."""
+    return f"{_WORKER}{hostname}:{pid} of {app}"
+
+
+def is_worker_loss(error: ErrorRecord) -> bool:
+    """Return whether an attempt was lost with a whole worker, which the title of its error names."""
+    return error.type == LOST_MEMBER and _NAMED_WORKER.match(error.title) is not None
 
 
 def start_worker_hint(app: str) -> str:

@@ -5,6 +5,7 @@ import signal
 import sqlite3
 from contextlib import closing
 
+import psutil
 import pytest
 
 from tests.support.postgresql import postgresql  # noqa: F401
@@ -284,6 +285,17 @@ def test_missing_settings_are_explained(site, command, settings, expected):
     assert code == 2
     assert expected in " ".join(err.split())
     assert "Traceback" not in err
+
+
+@pytest.mark.release
+def test_child_processes_set_up_django_and_close_their_connections(site):
+    site.python(MIGRATE, **variables())
+    worker = site.worker("accounts.flows:app", "--processes", "2", **variables(SQLITE | {"CONN_MAX_AGE": None}))
+    assert site.python("import graft; print(graft.run('mixed', {'count': 2}))").stdout == "7\n"
+    descendants = psutil.Process(worker.pid).children(recursive=True)
+    children = [process for process in descendants if "graft.guest.children" in process.cmdline()]
+    assert len(children) == 2
+    assert not [file for child in children for file in child.open_files() if file.path.endswith("real.db")]
 
 
 @pytest.mark.release

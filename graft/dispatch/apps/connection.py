@@ -22,7 +22,7 @@ from graft.errors import StorageError
 from graft.ids import StepKey
 from graft.namespaces import qualify
 from graft.plan import Node
-from graft.plan.apps import NO_WORKER, release_key, slot_kind
+from graft.plan.apps import NO_WORKER, describe_worker, release_key, slot_kind
 from graft.plan.calls import is_function
 from graft.plan.codec import node_version
 from graft.statuses import FINAL, LOST_MEMBER
@@ -154,7 +154,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 await self._read(pieces, nursery)
         self._pool.remove(self)
         worker = self._worker
-        name = f"the worker {worker.hostname}:{worker.pid} of {worker.app}"
+        name = describe_worker(worker.app, worker.hostname, worker.pid)
         if self.attempts and not self._has_left:
             log.warning("%s was lost: %s; unfinished steps: %d", name, self.close_reason, len(self.attempts))
         if self._has_left:

@@ -24,7 +24,7 @@ KILL_SECONDS: Final = 10.0  # for the process supervisor to confirm a kill
 
 
 class ChildAttempt(SentAttempt):
-    """An attempt in a child. The parent follows its timers, since a task that holds the GIL stops those of the child."""
+    """An attempt in a child. The parent follows its timers, since a task that holds the GIL stops the child's."""
 
     def __init__(self, assignment: Assignment) -> None:
         super().__init__(assignment, lambda *_: None)

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 import msgspec
+from attrs import evolve
 
 from graft.agent_notes import AGENT_LABEL
 from graft.api.runs import BLOCKING_KINDS, END_CURSOR, InboxItem
@@ -20,9 +21,9 @@ from graft.engine.records import NONE, NOTICED, Run, Step
 from graft.engine.state import BLOCKED, State
 from graft.engine.suspects import MAY_BE_UNDONE, PAUSED, is_suspect_in
 from graft.formatting import counted
-from graft.namespaces import belongs_to, unqualified
+from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
-from graft.plan.apps import FIX_RELEASE_HINT, release_of, start_worker_hint
+from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, is_function, parked_by_exception_hint
 from graft.plan.types import render_type
 from graft.service.queries.result_use import expected_result
@@ -41,6 +42,11 @@ KEYS_REVIEW: Final = (
 )
 MAY_BE_LOST: Final = "; if it was sent before the restore or forced failover, send it again"
 MAX_RECENT_BATCHES: Final = 500  # of a run's events, which are searched for the time at which a step was parked
+MAX_NAMED_STEPS: Final = 5
+SAME_LOSS_MS: Final = 60_000  # A restarted container may have the same host name and PID.
+PROCESSES_HINT: Final = (
+    "if a task crashes its worker or holds the GIL, `graft worker --processes N` confines that to its own step"
+)
 
 
 def urgency(item: InboxItem) -> int:
@@ -116,8 +122,8 @@ def paused_firings(view: StateView) -> Iterator[InboxItem]:
 
 def _parked_items(
     view: StateView, values: Values, paths: Paths, run: Run, steps: Iterable[Step]
-) -> Iterator[InboxItem]:
-    """Yield the items of a run's parked steps. Each dates from its parking, if that is a recent event."""
+) -> Iterator[tuple[Step, InboxItem]]:
+    """Yield a run's parked steps with their items. Each dates from its parking, if that is a recent event."""
     undated = {(step.scope, step.ordinal, step.status): step for step in steps}
 
     def item(step: Step, since: int) -> InboxItem:
@@ -145,11 +151,28 @@ def _parked_items(
     for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
         for event in batch.events:
             if (step := undated.pop((event.scope, event.ordinal, event.kind), None)) is not None:
-                yield item(step, batch.wall)
+                yield step, item(step, batch.wall)
         if not undated:
             return
     for step in undated.values():
-        yield item(step, step.started_wall)
+        yield step, item(step, step.started_wall)
+
+
+def _explain_worker_loss(items: list[InboxItem]) -> Iterator[InboxItem]:
+    """Add to the items of the steps that gave up with one worker the names of the others, and the remedy."""
+    losses: list[list[InboxItem]] = []
+    for item in sorted(items, key=lambda item: (item.since, item.run_id, item.path)):
+        if not losses or item.since - losses[-1][0].since > SAME_LOSS_MS:
+            losses.append([])
+        losses[-1].append(item)
+    for loss in losses:
+        for item in loss:
+            others = islice((other for other in loss if other is not item), MAX_NAMED_STEPS)
+            names = ", ".join(f"{unqualified(other.run_id)}/{other.path}" for other in others)
+            if (unnamed := len(loss) - 1 - MAX_NAMED_STEPS) > 0:
+                names += f" and {unnamed} more"
+            together = f"; it was lost together with {names}" if names else ""
+            yield evolve(item, ask=f"{item.ask}{together}; {PROCESSES_HINT}")
 
 
 def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step]) -> InboxItem:
@@ -238,7 +261,14 @@ def waiting_steps(
             yield InboxItem(run.id, run.name, paths.path(*key), "doubt", reason, step.started_wall, returns=returns)
         elif State.is_parked(step):
             parked[run.no].append(step)
+    by_lost_worker = defaultdict[tuple[str, str], list[InboxItem]](list)
     for no, group in parked.items():
-        yield from _parked_items(view, values, paths, values.run(no), group)
+        for step, item in _parked_items(view, values, paths, values.run(no), group):
+            if step.error is not None and is_worker_loss(step.error):
+                by_lost_worker[namespace_of(item.run_id), step.error.title].append(item)
+            else:
+                yield item
+    for items in by_lost_worker.values():
+        yield from _explain_worker_loss(items)
     for (no, _), group in stranded.items():
         yield _stranded_item(view, paths, values.run(no), group)
