@@ -16,7 +16,7 @@ from graft.client import Client
 from graft.member.server.monitoring import flow_metrics as metrics
 from graft.member.server.monitoring.monitor import RunLog
 from graft.observability.instruments import Registry
-from graft.plan.apps import REPLAY
+from graft.plan.apps import REPLAY, describe_worker
 from graft.statuses import LOST_MEMBER
 from tests.guest.fake_workers import MAX_STEPS, FakeWorkers, order_plan
 from tests.support.servers import open_services
@@ -268,3 +268,18 @@ async def test_work_without_a_worker_stays_in_its_namespace(shop):
     assert (work["flow"], work["run_id"]) == ("order", "r")
     assert len((await shop.api.read("/runs", namespace="team", where="app == 'shop'"))["items"]) == 1
     assert (await shop.api.read("/apps/shop/stranded-work"))["total"] == 0
+
+
+async def test_the_inbox_lists_the_steps_that_were_lost_with_one_worker(shop):
+    plan = order_plan("retry = { attempts = 2, max_lost = 1 }")
+    await shop.workers.connect("A", plan)
+    for run_id, pid in (("a", 7), ("b", 7), ("c", 8)):
+        await shop.start(run_id, plan=plan)
+        for _ in range(2):
+            await shop.workers.end(run_id, "lost", LOST_MEMBER, f"{describe_worker('shop', 'web', pid)} was lost")
+    await until(lambda: shop.engine.summary("c").waiting)
+    asks = {item.run_id: item.ask for item in await shop.client.inbox()}
+    assert "web:7 of shop was lost; it was lost together with b/pay;" in asks["a"]
+    assert "together with a/pay;" in asks["b"]
+    assert "together" not in asks["c"]
+    assert all("graft worker --processes N" in ask for ask in asks.values())
