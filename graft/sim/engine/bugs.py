@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.sim.engine.apps.faults import draw_app
+from graft.sim.engine.apps.streams import draw_streams
 from graft.sim.engine.harness import read_plan
 from graft.sim.engine.runner import run_trial
 from graft.sim.engine.trial import draw
@@ -147,10 +148,30 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
 )
 """The bugs that only the trials of an app can find."""
 
+STREAM_BUGS: Final[tuple[Bug, ...]] = (
+    _bug(
+        "38",
+        "a partitioned worker keeps running a step that holds a mutex",
+        "reclaims:is_exclusive",
+        "s.line_of(step).uses",
+        "False",
+    ),
+    _bug(
+        "39",
+        "a reclaim keeps its token, so the old member's late loss counts",
+        "reclaims:_assign",
+        "step.token += 1",
+        "pass",
+    ),
+)
+"""The bugs that only workers which reclaim their attempts can find."""
+
 
 def find_bug(bug: Bug, first: int, limit: int) -> tuple[int, str]:
     """Return the number of seeds needed to find a bug and the check that caught it, or `(0, "")`."""
     draw_trial = draw_app if bug in APP_BUGS else draw
+    if bug in STREAM_BUGS:
+        draw_trial = draw_streams
     read_plan.cache_clear()
     with planted(bug):
         for count in range(limit):

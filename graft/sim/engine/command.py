@@ -15,7 +15,8 @@ from attrs import evolve
 from graft.plan import Block, Node
 from graft.sim.engine.apps.backlog import draw_backlog
 from graft.sim.engine.apps.faults import draw_app
-from graft.sim.engine.bugs import APP_BUGS, BUGS, find_bug
+from graft.sim.engine.apps.streams import draw_streams
+from graft.sim.engine.bugs import APP_BUGS, BUGS, STREAM_BUGS, find_bug
 from graft.sim.engine.regions import draw_regional
 from graft.sim.engine.runner import TrialResult, run_trial
 from graft.sim.engine.trial import KINDS, Trial, draw, draw_with_placement, loads
@@ -34,6 +35,7 @@ DRAWS = {
     "--placement": draw_with_placement,
     "--apps": draw_app,
     "--backlog": draw_backlog,
+    "--streams": draw_streams,
 }
 """The variants of a seed's trial, by the option that selects them."""
 
@@ -107,6 +109,7 @@ def main(args: list[str]) -> int:
         ("--placement", "affinity rules or prices"),
         ("--apps", "an app's workers and releases"),
         ("--backlog", "an app whose runs wait on disk"),
+        ("--streams", "an app whose workers lose their streams and reclaim their attempts"),
     ):
         text = f"add {added} to each seed"
         variants.add_argument(flag, dest="variant", action="store_const", const=flag, default="", help=text)
@@ -161,7 +164,7 @@ def _replay(text: str, *, shrink: bool, variant: str) -> int:
 def _bugs(limit: int) -> int:
     print("| bug | | seeds | detected by |\n| --- | --- | ---: | --- |", flush=True)
     is_complete = True
-    for bug in BUGS + APP_BUGS:
+    for bug in BUGS + APP_BUGS + STREAM_BUGS:
         seeds, rule = find_bug(bug, 1_000_000, limit)
         is_complete &= bool(seeds)
         print(f"| {bug.name} | {bug.title} | {seeds or f'> {limit}'} | {rule.partition(':')[0]} |", flush=True)

@@ -284,9 +284,7 @@ class EngineHarness:
                     }
                 case StartAttempt():
                     assert effect.incarnation == self.incarnations.get(effect.member), f"{effect} on a dead incarnation"
-                    assert effect.key not in self.attempts, f"{effect} while another attempt is running"
-                    self.effects.begin(self.engine.state, effect.key)
-                    self.attempts[effect.key] = effect
+                    self._observe_start(effect)
                 case CancelAttempt():
                     self.cancels.append(effect)
                 case Decide():
@@ -304,6 +302,11 @@ class EngineHarness:
             self._check_history()
             self._check_hooks([effect for effect in applied.effects if isinstance(effect, Happened)], next_run)
         return applied
+
+    def _observe_start(self, effect: StartAttempt) -> None:
+        assert effect.key not in self.attempts, f"{effect} while another attempt is running"
+        self.effects.begin(self.engine.state, effect.key)
+        self.attempts[effect.key] = effect
 
     def _check_hooks(self, reports: list[Happened], next_run: int) -> None:
         """Check that each hook was called exactly once, in the entry that triggered it.
@@ -338,7 +341,9 @@ class EngineHarness:
             if step.status != "pending" and not step.is_resumed:
                 reported, reason, attempt = self.last_events[key]
                 assert reported == step.status, f"{step} was reported as {reported}"
-                if step.status not in FINAL and not state.is_stranded(step):
+                # The loss and the return of a connection change the reason without an event.
+                has_lost_stream = step.member and (step.grace_until or step.is_reclaimed)
+                if step.status not in FINAL and not (state.is_stranded(step) or has_lost_stream):
                     assert (reason, attempt) == (step.reason, step.attempt), (
                         f"{step} was reported with {reason} {attempt}"
                     )

@@ -17,7 +17,9 @@ from graft.engine.records import HOUR_MS, MILLIONTHS, NONE, Step
 from graft.ids import StepKey
 from graft.sim.engine import regions
 from graft.sim.engine.apps import faults as app_faults
+from graft.sim.engine.apps import streams
 from graft.sim.engine.apps.backlog import BacklogWorld
+from graft.sim.engine.apps.reclaims import ReclaimWorld
 from graft.sim.engine.apps.replicas import check_replicas
 from graft.sim.engine.apps.world import AppWorld, vacancy_ms
 from graft.sim.engine.harness import load, load_and_apply, store
@@ -32,6 +34,7 @@ BLOB: Final = b'{"size":5000000,"sha256":"%b","kept":true}' % (b"a" * 64)
 
 MAX_COMMANDS = 6000
 ROUNDS = 60
+REPLICA_INTERVAL = 4  # One trial with reclaims in this many is also applied to replicas that shelve runs.
 BATCHES = (1, 2, 3, items.BATCH)  # generated maps have at most four items
 
 
@@ -130,6 +133,8 @@ class TrialResult:
 def _make_world(trial: Trial) -> EngineWorld:
     if trial.has_backlog:
         return BacklogWorld(trial)
+    if trial.has_reclaims:
+        return ReclaimWorld(trial)
     if trial.is_app:
         return AppWorld(trial)
     if any(fault.kind in regions.INJECTORS for fault in trial.faults):
@@ -150,6 +155,8 @@ def run_trial(trial: Trial) -> TrialResult:
                 in_memory.check = False
                 run_world(in_memory)
                 check_replicas(in_memory.log, trial.seed)
+            elif trial.has_reclaims and trial.seed % REPLICA_INTERVAL == 0:
+                check_replicas(world.log, trial.seed)
     except Exception as error:
         rule, text = _failure_key(error), traceback.format_exc()
     return TrialResult(trial, rule, text, len(world.log), world.fired)
@@ -168,7 +175,9 @@ def _start(world: EngineWorld) -> None:
         app_faults.set_up(world)
     for fault in trial.faults:
         injector: Callable[..., None] = inject
-        if trial.is_app:
+        if fault.kind in streams.INJECTORS:
+            injector = streams.inject
+        elif trial.is_app:
             injector = app_faults.inject
         elif fault.kind in regions.INJECTORS:
             injector = regions.RegionWorld.inject

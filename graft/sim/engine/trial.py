@@ -55,7 +55,7 @@ class Trial:
 
     `noise` is the per mille rate of unusual attempt outcomes. A flat trial has no faults, and is compared with the
     reference model. In a ranked trial, members have regions and prices. With `is_app`, the flow belongs to an app.
-    With `has_backlog` as well, its runs wait on disk.
+    With `has_backlog` as well, its runs wait on disk. With `has_reclaims`, its workers reclaim their attempts.
     """
 
     seed: int
@@ -67,12 +67,13 @@ class Trial:
     is_ranked: bool = False
     is_app: bool = False
     has_backlog: bool = False
+    has_reclaims: bool = False
 
     def dumps(self) -> str:
         faults = [[fault.delay_us // 1000, fault.kind, fault.seed] for fault in self.faults]
         fields = {"seed": self.seed, "slots": self.slots, "noise": self.noise, "troubles": faults}
         fields |= {"is_flat": self.is_flat, "is_ranked": self.is_ranked, "is_app": self.is_app}
-        fields |= {"has_backlog": self.has_backlog}
+        fields |= {"has_backlog": self.has_backlog, "has_reclaims": self.has_reclaims}
         return json.dumps(fields | {"plan": json.loads(encode(self.plan))}, separators=(",", ":"))
 
 

@@ -1,4 +1,4 @@
-"""Models of an app's releases and of its steps' retry budgets, derived from the commands alone."""
+"""Models of an app's releases, and of its steps' retry budgets and outcomes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.plan.apps import NO_WORKER, REPLAY, WORKER_LEFT, slot_kind
 from graft.plan.calls import is_function
-from graft.statuses import BAD, SUSPENDED
+from graft.statuses import BAD, FINAL, SUSPENDED
 
 APP: Final = "shop"
 
@@ -64,7 +64,7 @@ class ReleaseModel:
             if state.release_name(run):
                 self._check_owner(state, run, command, is_accepted=applied.refused is None)
         for effect in applied.effects:
-            if isinstance(effect, StartAttempt):
+            if isinstance(effect, StartAttempt) and not state.steps[effect.key].is_reclaimed:
                 self._check_start(state, effect, running)
 
     def check_idle(self) -> None:
@@ -126,13 +126,30 @@ class ReleaseModel:
         assert step.release in owners, f"{attempt} starts on {step.release!r}, but its run belongs to {owners[0]!r}"
         if step.release:
             kind = _slot_of(state, step)
-            neighbors = [state.steps[key] for key, other in running.items() if other.member == attempt.member]
+            neighbors = [state.steps[key] for key, other in running.items() if other.incarnation == attempt.incarnation]
             used = sum(_slot_of(state, other) == kind for other in neighbors)
             assert used <= self._slots[attempt.member].get(kind, 0), f"{attempt} has no free slot of {kind}"
 
 
 def _slot_of(state: State, step: Step) -> str:
     return slot_kind(APP, step.release, is_function=is_function(state.node_of(step)))
+
+
+class OutcomeModel:
+    """The committed outcome of each step. Only a retry of its run, which starts a new generation, may change it."""
+
+    def __init__(self) -> None:
+        self._outcomes: dict[tuple[int, StepKey], tuple[str, int]] = {}
+
+    def observe(self, state: State) -> None:
+        for key, step in state.steps.items():
+            identity = (state.run_of(step).generation, key)
+            # An unsuccessful `once` step may still receive a late result, for a retry to use.
+            outcome = (step.status, step.out if step.status == "succeeded" else 0)
+            committed = self._outcomes.get(identity, outcome)
+            assert outcome == committed, f"{step} had finished as {committed}"
+            if step.status in FINAL and not step.earlier:
+                self._outcomes[identity] = outcome
 
 
 class BudgetModel:

@@ -47,6 +47,11 @@ class WorkerEffects(EffectModel):
         if position is not None and had_effect:
             self.happened.add(position)
 
+    def revive(self, state: State, key: StepKey) -> None:
+        """Take back the loss of a `once` attempt, since its worker is going to report the real outcome."""
+        if state.node_of(state.steps[key]).effect == "once":
+            self.forget(self._position(state, key))
+
     def confirm(self, attempt: StartAttempt) -> None:
         if attempt in self._latest:
             self._confirmed.add(self._latest.pop(attempt))

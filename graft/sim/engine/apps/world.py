@@ -193,11 +193,22 @@ class AppWorld(EngineWorld):
     def _connect(self, worker: AppWorker, member: str = "") -> None:
         """Attach a worker to a member. If none is up, the next one to register makes it try again."""
         members = [name for name, incarnation in sorted(self.incarnations.items()) if incarnation not in self.crashed]
-        if worker.member or worker.is_frozen or worker.is_leaving or worker not in self.workers or not members:
+        if (
+            worker.member
+            or worker.is_frozen
+            or worker not in self.workers
+            or not (members and self._may_connect(worker))
+        ):
             return
         self._register_release(worker.release)
         worker.member = member or self._draws.choice(members)
         worker.incarnation = self.incarnations[worker.member]
+        self._on_connected(worker)
+
+    def _may_connect(self, worker: AppWorker) -> bool:
+        return not worker.is_leaving
+
+    def _on_connected(self, worker: AppWorker) -> None:
         self._advertise_later(worker)
         self._confirm_ended(worker)
 
@@ -228,9 +239,13 @@ class AppWorld(EngineWorld):
         worker.incarnation = 0
         for attempt in self._attempts_on(worker):
             self.executions[attempt].is_connected = False
+        self._on_disconnected(worker)
+        self._connect_later(worker)
+
+    def _on_disconnected(self, worker: AppWorker) -> None:
+        for attempt in self._attempts_on(worker):
             # The delay lets the worker's confirmation overtake the loss.
             self.call_later(self._draws.below(LEASE_MS), self._report_loss, attempt, LOST_MEMBER)
-        self._connect_later(worker)
 
     def kill(self, worker: AppWorker) -> None:
         if worker not in self.workers:
@@ -384,9 +399,7 @@ class AppWorld(EngineWorld):
             worker.overdue.append(lambda: self._end_execution(attempt, status, report))
             return
 
-        del self.executions[attempt]
-        had_effect = status == "succeeded" or (status in LATE and self._draws.chance(500))
-        self.effects.end_function(attempt, had_effect=had_effect)
+        had_effect = self._remove_execution(attempt, status)
         is_delivered = execution.is_connected and self._is_live(attempt.member, attempt.incarnation)
         if is_delivered or self.attempts.get(attempt.key) != attempt:
             report()
@@ -394,6 +407,13 @@ class AppWorld(EngineWorld):
             self.fired["late_effects"] += had_effect
             worker.unconfirmed.append(attempt)
             self._confirm_ended(worker)
+
+    def _remove_execution(self, attempt: StartAttempt, status: str) -> bool:
+        """Record that a function has ended, and return whether it had its effect."""
+        del self.executions[attempt]
+        had_effect = status == "succeeded" or (status in LATE and self._draws.chance(500))
+        self.effects.end_function(attempt, had_effect=had_effect)
+        return had_effect
 
     def settle(
         self,
