@@ -36,6 +36,7 @@ from graft.config.fields import (
 from graft.config.oidc import OidcSettings
 from graft.config.rate_limits import RateLimitSettings
 from graft.plan.actions import SLOTS
+from graft.plan.apps import GRACE_SECONDS
 from graft.plan.deployment import RETAIN_PAYLOADS_SECONDS
 from graft.plan.peers import MAX_DESCENDANTS
 from graft.plan.pools import parse_rate
@@ -445,6 +446,11 @@ class EngineSettings:
     )
     drain_timeout: Seconds = setting(
         Seconds(30), "How long a member waits for running steps at shutdown.", check=at_least(0, "s")
+    )
+    worker_grace: Seconds = setting(
+        Seconds(GRACE_SECONDS),
+        "How long the running steps of an app wait for their worker to reconnect.",
+        check=between(6, 3600, "s"),
     )
     max_result_size: Size = setting(
         Size(0),

@@ -19,8 +19,9 @@ from graft.client.client import RETRY_SECONDS, Client
 from graft.client.link import is_transient
 from graft.client.starts import retention_message
 from graft.errors import GraftError
+from graft.guest.attempts import WorkerState
 from graft.guest.files import KEEP_SECONDS, WorkerFiles
-from graft.guest.session import Session, WorkerState
+from graft.guest.session import Session
 from graft.plan import encode
 from graft.plan.apps import APPS_SINCE, AppRelease
 from graft.plan.deployment import encode_schedule, encode_trigger
@@ -28,6 +29,7 @@ from graft.platform.system import SystemEntropy
 from graft.transport.bridge import unwrap
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
+from graft.worker.assignment import Assignment
 from graft.worker.hosts import app_wire
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import Worker
@@ -36,13 +38,15 @@ OUTLASTED_DRAIN: Final = (
     "The step %s in run %s did not finish within the drain of %g s, and is cancelled. If workers restart often, as "
     "with Gunicorn's --max-requests, it may never finish: run steps in `graft worker`, or raise the app's `drain`."
 )
+UNCOMMITTED: Final = "No member has confirmed the outcome of the step %s in run %s, and the worker is leaving."
 
 logger = logging.getLogger("graft.app")
 
 MIN_BACKOFF_SECONDS: Final = 0.05
 MAX_BACKOFF_SECONDS: Final = 5.0
+RECLAIM_BACKOFF_SECONDS: Final = 0.5  # the maximum while attempts may be in their grace period
 CANCEL_SECONDS: Final = 6.0  # for cancelled steps to end, which covers the grace period of a command
-GOODBYE_SECONDS: Final = 10.0  # for the member to confirm that it has received every outcome
+GOODBYE_SECONDS: Final = 10.0  # for the member to commit the last outcomes
 
 
 @frozen
@@ -59,7 +63,7 @@ class ReleaseOffer:
 class Attachment:
     """The link between a `Worker` and the cluster.
 
-    It uses one member at a time, except that a member which hands it over keeps the attempts that are running.
+    It uses one member at a time, except during a hand-over. Its attempts follow it to the next.
 
     Args:
         offer: The release to register.
@@ -75,6 +79,7 @@ class Attachment:
         self._files = WorkerFiles(directory)
         self._state: WorkerState | None = None  # set by `run`
         self._connecting = trio.CancelScope()  # cancelled when the worker leaves
+        self._has_left = False
 
     @property
     def is_attached(self) -> bool:
@@ -98,6 +103,7 @@ class Attachment:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._clean_up, state)
+                nursery.start_soon(state.fence)
                 session = None
                 with self._connecting:
                     session = await self._attach(nursery, state, request, is_first=True)
@@ -105,7 +111,7 @@ class Attachment:
                 task_status.started()
                 # After an outage, the workers of all releases reconnect in any order.
                 request.may_take_over = False
-                while session is not None and not state.is_leaving:
+                while session is not None:
                     await session.released.wait()
                     session = await self._reattach(nursery, state, request, session)
         except BaseExceptionGroup as group:
@@ -115,18 +121,18 @@ class Attachment:
 
     async def _reattach(
         self, nursery: trio.Nursery, state: WorkerState, request: pb.AttachRequest, previous: Session
-    ) -> Session | None:
-        """Attach again, unless the worker is leaving."""
-        if state.is_leaving:
-            return None
-        if previous.close_reason:
-            logger.warning("the worker of %s was detached: %s; reconnecting", self._offer.app, previous.close_reason)
-        with trio.CancelScope() as self._connecting:
-            await trio.sleep(_jitter(MIN_BACKOFF_SECONDS))
-            session = await self._attach(nursery, state, request, is_first=False)
-            logger.info("the worker of %s is attached to %s", self._offer.app, session.address)
-            return session
-        return None
+    ) -> Session:
+        """Attach again. A leaving worker does so only for attempts that have no member."""
+        while True:
+            while self._has_left or (state.is_leaving and (state.sessions or not state.unsettled)):
+                await state.changes.park()
+            if reason := previous.close_reason:
+                logger.warning("the worker of %s was detached: %s; reconnecting", self._offer.app, reason)
+            with trio.CancelScope() as self._connecting:
+                await trio.sleep(_jitter(MIN_BACKOFF_SECONDS))
+                session = await self._attach(nursery, state, request, is_first=False)
+                logger.info("the worker of %s is attached to %s", self._offer.app, session.address)
+                return session
 
     async def _attach(
         self, nursery: trio.Nursery, state: WorkerState, request: pb.AttachRequest, *, is_first: bool
@@ -148,7 +154,7 @@ class Attachment:
             else:
                 return session
             await trio.sleep(_jitter(backoff))
-            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
+            backoff = min(2 * backoff, RECLAIM_BACKOFF_SECONDS if state.unsettled else MAX_BACKOFF_SECONDS)
 
     async def _serve(  # noqa: ASYNC114, ASYNC128 - the session reports the start
         self, state: WorkerState, request: pb.AttachRequest, task_status: trio.TaskStatus[Session]
@@ -165,8 +171,8 @@ class Attachment:
         """Remove the temporary files that are no longer needed."""
         while True:
             await trio.sleep(KEEP_SECONDS)
-            attempts = state.attempts.values()
-            in_use = {sha256 for attempt in attempts for sha256 in attempt.inputs}
+            attempts = (*state.running.values(), *state.unsettled.values())
+            in_use = {sha256 for attempt in attempts for sha256 in attempt.inputs | attempt.outputs}
             oldest_start = min((attempt.started_at for attempt in attempts), default=time.time())
             await self._files.remove_unused(in_use, oldest_start)
             runs = sorted(self._files.scratch_runs())
@@ -176,8 +182,8 @@ class Attachment:
     async def drain(self, seconds: float) -> None:
         """Accept no more attempts, wait up to `seconds` for those that are running, and cancel the rest.
 
-        This returns once the member has received every outcome, or has failed to confirm that in time. If it is
-        cancelled, it may be called again.
+        This returns once every outcome is committed, or no member has confirmed that in time. If it is cancelled, it
+        may be called again.
         """
         self._connecting.cancel()
         if (state := self._state) is None:
@@ -185,16 +191,31 @@ class Attachment:
         state.is_leaving = True
         for session in state.sessions:
             session.send(app_wire.Leave())
-        await _wait_until(state, lambda: not (state.attempts and state.sessions), seconds)
-        for session in state.sessions:
-            if seconds:
-                for assignment in session.running_steps():
-                    logger.warning(OUTLASTED_DRAIN, assignment.path, assignment.run_id, seconds)
-            session.cancel_attempts()
-        await _wait_until(state, lambda: not state.attempts, CANCEL_SECONDS)
+        await _wait_until(state, lambda: not (state.unsettled or (state.running and state.sessions)), seconds)
+        for attempt in list(state.running.values()):
+            if seconds and not attempt.is_stopping and attempt.outcome is None:
+                logger.warning(OUTLASTED_DRAIN, attempt.assignment.path, attempt.assignment.run_id, seconds)
+            state.cancel(attempt)
+        await _wait_until(state, lambda: not state.running, CANCEL_SECONDS)
+        await self._leave(state)
+
+    async def _leave(self, state: WorkerState) -> None:
+        """Wait for the last outcomes to be committed, and close the streams."""
+        deadline = trio.current_time() + GOODBYE_SECONDS
+        await _wait_until(state, lambda: not _uncommitted(state), GOODBYE_SECONDS)
+        for assignment in _uncommitted(state):
+            logger.warning(UNCOMMITTED, assignment.path, assignment.run_id)
+        self._has_left = True
+        self._connecting.cancel()
         for session in state.sessions:
             session.say_goodbye()
-        await _wait_until(state, lambda: not state.sessions, GOODBYE_SECONDS)
+        await _wait_until(state, lambda: not state.sessions, max(0, deadline - trio.current_time()))
+
+
+def _uncommitted(state: WorkerState) -> list[Assignment]:
+    """Return the attempts whose outcomes are worth waiting for. The cluster notices a loss by itself."""
+    attempts = state.unsettled.values()
+    return [attempt.assignment for attempt in attempts if attempt.result and attempt.result.status != "lost"]
 
 
 async def _wait_until(state: WorkerState, condition: Callable[[], bool], seconds: float) -> None:

@@ -32,6 +32,9 @@ SCHEME: Final = "app:"
 VACANCY_MS: Final = 30_000
 """The time without a worker after which the current release is replaced by one that has a worker."""
 
+GRACE_SECONDS: Final = 15
+"""The default time that a worker has to reclaim its attempts."""
+
 APP_SLOT: Final = "&"
 """The first character of the slot kinds of apps."""
 _FUNCTIONS: Final = ":flows"

@@ -32,6 +32,7 @@ def quick_heartbeats(monkeypatch):
     """Shorten the heartbeats. Both sides share a loop and `steady_clock`, so a stall delays them equally."""
     monkeypatch.setattr(app_wire, "HEARTBEAT_SECONDS", 0.05)
     monkeypatch.setattr(app_wire, "SILENCE_SECONDS", 0.5)
+    monkeypatch.setattr(app_wire, "CLOSED_SECONDS", 0.1)
 
 
 @define

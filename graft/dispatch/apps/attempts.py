@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from graft.engine.records import Custody
 from graft.namespaces import namespace_of, qualify
 from graft.plan import ErrorRecord
 from graft.plan.apps import slot_kind
@@ -13,6 +14,9 @@ from graft.plan.calls import is_function
 from graft.plan.hooks import flow_of
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.hosts.exchange import SentAttempt
+
+if TYPE_CHECKING:
+    from graft.dispatch.apps.connection import WorkerConnection
 
 
 class AppAttempt(SentAttempt):
@@ -22,9 +26,20 @@ class AppAttempt(SentAttempt):
         super().__init__(assignment, settle)
         self.kind = kind_of(assignment)
         self.flow = flow_of(assignment.flow)
-        self.send_cancel: Callable[[], None] | None = None  # set once a worker has it
+        self.worker: WorkerConnection | None = None
+        self.custody: Custody | None = None  # set if its worker can reclaim it
+        self.is_exclusive = False  # see `graft.engine.reclaims.is_exclusive`
         self.may_start = assignment.node.effect != "once"  # or else, once its worker's claim is committed
         self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied
+
+    @property
+    def worker_token(self) -> int:
+        """The token by which its worker knows it."""
+        return self.assignment.token if self.custody is None else self.custody.token
+
+    @property
+    def is_reclaimed(self) -> bool:
+        return self.worker_token != self.assignment.token
 
     def lost(self, type: str, title: str) -> Outcome:
         return Outcome("lost", error=ErrorRecord(type, title, "", self.assignment.path, self.assignment.attempt))

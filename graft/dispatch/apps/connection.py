@@ -15,6 +15,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from graft.dispatch.apps.attempts import AppAttempt
+from graft.engine.commands import ReclaimAttempt
 from graft.engine.driver.blob_owners import not_owned
 from graft.engine.driver.environment import AttachedWorker
 from graft.engine.driver.host import Host
@@ -22,10 +23,10 @@ from graft.errors import StorageError
 from graft.ids import StepKey
 from graft.namespaces import qualify
 from graft.plan import Node
-from graft.plan.apps import NO_WORKER, describe_worker, release_key, slot_kind
+from graft.plan.apps import NO_WORKER, describe_worker, grace_slot, release_key, slot_kind
 from graft.plan.calls import is_function
 from graft.plan.codec import node_version
-from graft.statuses import FINAL, LOST_MEMBER
+from graft.statuses import FINAL, LOST_MEMBER, SUSPENDED
 from graft.storage.blobs import BlobDirectory
 from graft.worker import Outcome
 from graft.worker.hosts import app_wire, wire
@@ -37,12 +38,19 @@ log = logging.getLogger("graft.cluster")
 FUNCTION_SLOTS: Final = 128  # flow functions per worker, apart from its `max_steps`
 WARNING_INTERVAL_SECONDS: Final = 3600.0
 MIN_LEASE_HEARTBEATS: Final = 3
+CONNECTION_CLOSED: Final = "its connection closed"
+
+# The shares of the grace period after which a worker leaves a silent member, and cancels its exclusive attempts. The
+# rest is for them to stop.
+SILENCE_SHARE: Final = 0.4
+FENCE_SHARE: Final = 2 / 3
 
 
 class WorkerPool(Protocol):
     """The workers of a member: see `graft.dispatch.apps.workers`."""
 
     host: Host
+    grace_seconds: float
 
     @property
     def lease_seconds(self) -> float: ...
@@ -59,6 +67,8 @@ class WorkerPool(Protocol):
 
     async def claim(self, attempt: AppAttempt) -> bool: ...
 
+    async def reclaim(self, worker: WorkerConnection, app: str, request: app_wire.Reclaim) -> None: ...
+
     def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None: ...
 
     def record_late_result(self, app: str, result: app_wire.Returned) -> None: ...
@@ -68,7 +78,14 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     """An attached worker with `version` of the protocol. Its certificate expires at the Unix time `expires_at`."""
 
     def __init__(
-        self, pool: WorkerPool, worker: AttachedWorker, flows: frozenset[str], version: int, expires_at: float
+        self,
+        pool: WorkerPool,
+        worker: AttachedWorker,
+        flows: frozenset[str],
+        version: int,
+        expires_at: float,
+        *,
+        is_local: bool,
     ) -> None:
         super().__init__(wire.FrameReader(app_wire.FROM_WORKER, wire.FRAME_MARGIN))
         self.version = version
@@ -77,6 +94,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._worker = worker
         self._flows = flows
         self._expires_at = expires_at
+        self._is_local = is_local
         self._app = qualify(worker.namespace, worker.app)
         self.slots = {
             slot_kind(self._app, worker.release, is_function=False): worker.capacity,
@@ -88,6 +106,9 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._used = Counter[str]()  # slots, by kind
         self._is_alive = trio.Event()  # set by its first heartbeat
         self._is_leaving = False
+        self._reclaims = 0  # requests without a response
+        self._reclaimed = trio.lowlevel.ParkingLot()
+        self._uncommitted: dict[int, list[AppAttempt]] = {}  # those whose outcomes the worker keeps, by run
         self._is_handed_over = False
         self._warned_level = 0  # of the last warning about the store
         self._warned_at = -math.inf
@@ -103,6 +124,15 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     @property
     def is_available(self) -> bool:
         return not (self._is_leaving or self.close_reason)
+
+    @property
+    def can_reclaim(self) -> bool:
+        return self.version >= app_wire.RECLAIM_VERSION and self._host.driver.version >= ReclaimAttempt.since_version
+
+    def grace_entry(self) -> tuple[str, int]:
+        """Return the entry among the member's slots that gives the worker's steps a grace period."""
+        kind = slot_kind(self._app, self._worker.release, is_function=False)
+        return grace_slot(kind), round(1000 * self._pool.grace_seconds)
 
     def missing_flows(self) -> set[str]:
         """Return the flows that only other workers of its release have registered."""
@@ -121,17 +151,48 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         return self.slots[kind] - self._used[kind]
 
     def describe(self) -> AttachedWorker:
-        return evolve(self._worker, running=len(self.attempts), is_leaving=not self.is_available)
+        running = len(self.attempts) + sum(map(len, self._uncommitted.values()))
+        return evolve(self._worker, running=running, is_leaving=not self.is_available)
 
     def start(self, attempt: AppAttempt) -> None:
         """Send an attempt. If encoding it raises, it is not sent."""
+        if not self.can_reclaim:
+            attempt.custody = None
+        if (custody := attempt.custody) is not None:
+            fence_seconds = FENCE_SHARE * custody.grace_ms / 1000 if attempt.is_exclusive else None
+            self.send(app_wire.Terms(self._count + 1, custody.origin, fence_seconds))
         self._queue_start(attempt, deadline=0.0)
         self._used[attempt.kind] += 1
         if not is_function(attempt.assignment.node):
             self.used_at = trio.current_time()
 
+    def resume(self, attempt: AppAttempt, recorded_chunks: int) -> None:
+        """Wait for the outcome of an attempt that the worker has reclaimed."""
+        self._count += 1
+        attempt.number = self._count
+        attempt.may_start = True
+        self.attempts[attempt.number] = attempt
+        self._frames.limit = max(self._frames.limit, attempt.assignment.max_inline_bytes + wire.FRAME_MARGIN)
+        self._used[attempt.kind] += 1
+        self.send(app_wire.Resume(attempt.assignment.key, attempt.worker_token, attempt.number, recorded_chunks))
+
+    def acknowledge(self, run: int) -> None:
+        """Tell the worker which of its outcomes in a run are committed."""
+        if run not in self._uncommitted or self.close_reason:
+            return
+        state = self._host.engine.state
+        member = state.members.get(self._host.member)
+        if member is None or not member.live or member.incarnation != self._incarnation:
+            return  # Something other than their outcomes may have ended the attempts.
+        for attempt in self._uncommitted.pop(run):
+            step = state.steps.get(attempt.assignment.key)
+            if step is not None and step.member and step.token == attempt.assignment.token:
+                self._uncommitted.setdefault(run, []).append(attempt)
+            else:
+                self.send(app_wire.Committed(attempt.number))
+
     def close(self, reason: str) -> None:
-        """End the stream. The unsettled attempts are lost."""
+        """End the stream. The unsettled attempts are lost, unless the worker reclaims them in time."""
         self.close_reason = self.close_reason or reason
         self._scope.cancel()
 
@@ -156,19 +217,34 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         worker = self._worker
         name = describe_worker(worker.app, worker.hostname, worker.pid)
         if self.attempts and not self._has_left:
-            log.warning("%s was lost: %s; unfinished steps: %d", name, self.close_reason, len(self.attempts))
-        if self._has_left:
+            log.warning("%s was disconnected: %s; unfinished steps: %d", name, self.close_reason, len(self.attempts))
+        # Stale slots would attract a new attempt, after which the worker could not reclaim its own.
+        if self._has_left or (self.can_reclaim and self._silence.seconds >= app_wire.SILENCE_SECONDS):
             await self._pool.wait_registered()
         while self.attempts:
             attempt = self.attempts.pop(next(iter(self.attempts)))
-            if self._has_left or not attempt.may_start:
+            if (self._has_left and not attempt.is_reclaimed) or not attempt.may_start:
                 self._settle(attempt, attempt.lost(NO_WORKER, f"{name} left before it started the step"))
             else:
-                self._settle(attempt, attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}"))
+                outcome = attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}")
+                self._settle(attempt, replace(outcome, grace_ms=self._grace_ms(attempt)))
         self.outbox.close()
+
+    def _grace_ms(self, attempt: AppAttempt) -> int:
+        """Return the time that the worker has to reclaim an attempt, now that the stream has ended."""
+        if attempt.custody is None:
+            return 0
+        grace_ms = max(0, attempt.custody.grace_ms - round(1000 * self._silence.seconds))
+        may_have_died = self.close_reason == CONNECTION_CLOSED and not (self._is_handed_over or self._pool.refusal())
+        if attempt.is_exclusive or not may_have_died:
+            return grace_ms
+        return 0 if self._is_local else min(grace_ms, round(1000 * app_wire.CLOSED_SECONDS))
 
     async def _offer_slots(self) -> None:
         await self._is_alive.wait()
+        # Its own slots must not attract a second attempt of a step that it is still running.
+        while self._reclaims:
+            await self._reclaimed.park()
         self._pool.add(self)
         await self._pool.wait_registered()
         self.send(app_wire.Registered())
@@ -180,12 +256,23 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 for message in self._frames.feed(piece):
                     self._handle(message, nursery)
         except wire.ProtocolError as error:
+            # The worker would repeat an invalid report on every stream.
+            for attempt in self.attempts.values():
+                if attempt.custody is not None:
+                    self.send(app_wire.Refused(attempt.assignment.key, attempt.worker_token))
             self.close(f"it sent {error}")
-        self.close("its connection closed")
+        self.close(CONNECTION_CLOSED)
 
     async def _exchange_heartbeats(self) -> None:
+        could_reclaim = self.can_reclaim
         while True:
             await self._silence.wait_heartbeat()
+            if self.can_reclaim and not could_reclaim:  # The cluster was upgraded.
+                could_reclaim = True
+                self._pool.update_slots()
+            # Not every commit comes with an event: it may be part of a snapshot.
+            for run in list(self._uncommitted):
+                self.acknowledge(run)
             if self._silence.seconds >= app_wire.SILENCE_SECONDS:
                 self.close(f"it sent nothing for {app_wire.SILENCE_SECONDS:g} s")
             elif self._host.incarnation != self._incarnation:
@@ -196,6 +283,8 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def _send_lease(self) -> None:
         seconds = min(self._pool.lease_seconds, app_wire.SILENCE_SECONDS)
+        if self.can_reclaim and not self._is_local:
+            seconds = min(seconds, SILENCE_SHARE * self._pool.grace_seconds)
         seconds = max(seconds, MIN_LEASE_HEARTBEATS * app_wire.HEARTBEAT_SECONDS)
         self.send(app_wire.Lease(seconds, self._take_space_warning()))
 
@@ -217,7 +306,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             self._is_handed_over = True
             self._withdraw()
             self.send(app_wire.HandOver())
-        if not self.attempts:
+        if not (self.attempts or self._uncommitted or self._reclaims):
             self.close("it was handed over")
 
     def _withdraw(self) -> None:
@@ -228,8 +317,13 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def _handle(self, message: app_wire.WorkerMessage, nursery: trio.Nursery) -> None:
         match message:
-            case app_wire.Alive():
+            case app_wire.Alive(sent_at):
                 self._is_alive.set()
+                if self.version >= app_wire.RECLAIM_VERSION and self._pool.lease_seconds > 0:
+                    self.send(app_wire.Heard(sent_at))
+            case app_wire.Reclaim() if self.version >= app_wire.RECLAIM_VERSION:
+                self._reclaims += 1
+                nursery.start_soon(self._reclaim, message)
             case app_wire.Log(number, lines):
                 self._log_of(self._attempt(number)).append_lines(lines)
             case app_wire.Upload(number):
@@ -258,6 +352,14 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             case _:
                 self._handle_report(message)
 
+    async def _reclaim(self, request: app_wire.Reclaim) -> None:
+        if self.can_reclaim:
+            await self._pool.reclaim(self, self._app, request)
+        else:
+            self.send(app_wire.Refused(request.key, request.token))
+        self._reclaims -= 1
+        self._reclaimed.unpark()
+
     async def _claim(self, attempt: AppAttempt) -> None:
         attempt.may_start = await self._pool.claim(attempt)
         if attempt.number not in self.attempts:
@@ -277,13 +379,18 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         if attempt.number not in self._logs:
             assignment = attempt.assignment
             self._logs[attempt.number] = self._log_store.open_writer(
-                assignment.run_id, assignment.path, assignment.attempt, is_restart=assignment.is_restart
+                assignment.run_id,
+                assignment.path,
+                assignment.attempt,
+                is_restart=assignment.is_restart and not attempt.is_reclaimed,
             )
         return self._logs[attempt.number]
 
     def _settle(self, attempt: AppAttempt, outcome: Outcome) -> None:
         self._used[attempt.kind] -= 1
         self._claims.discard(attempt.number)
+        if attempt.custody is not None and outcome.status != SUSPENDED:
+            self._uncommitted.setdefault(attempt.assignment.key[0], []).append(attempt)
         if (step_log := self._logs.pop(attempt.number, None)) is not None:
             step_log.close()
         unsupplied = outcome.stored_hashes() - attempt.uploaded

@@ -9,7 +9,7 @@ from typing import Final, Self
 import trio
 
 from graft.api.deployments import Deploy
-from graft.dispatch.apps.connection import WorkerConnection
+from graft.dispatch.apps.connection import CONNECTION_CLOSED, WorkerConnection
 from graft.dispatch.apps.workers import AppWorkers
 from graft.engine.driver.environment import AttachedWorker
 from graft.errors import NotReady, UsageError, too_old
@@ -60,7 +60,8 @@ async def attach(
         is_leaving=False,
     )
     flow_names = frozenset(flow.plan.name for flow in flows)
-    connection = WorkerConnection(workers, worker, flow_names, offer.protocol, caller.expires_at)
+    is_local = caller.address.startswith("unix:")
+    connection = WorkerConnection(workers, worker, flow_names, offer.protocol, caller.expires_at, is_local=is_local)
     # The connection outlives this call, to settle its attempts.
     workers.nursery.start_soon(connection.run, _Pieces(requests))
     try:
@@ -70,7 +71,7 @@ async def attach(
             yield pb.AttachReply(frames=piece)  # noqa: ASYNC119 - the transport closes it
         yield pb.AttachReply(close_reason=connection.close_reason)  # noqa: ASYNC119
     finally:
-        connection.close("its connection closed")
+        connection.close(CONNECTION_CLOSED)
 
 
 def _check_offer(offer: pb.AttachRequest, cluster_version: int) -> None:

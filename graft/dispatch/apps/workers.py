@@ -14,7 +14,6 @@ import logging
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -22,22 +21,24 @@ from msgspec.structs import replace
 
 from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
-from graft.engine.commands import AttemptId, ClaimAttempt, ConfirmEnded, RecordLateResult
+from graft.engine import Happened, reclaims
+from graft.engine.commands import AttemptId, ClaimAttempt, Command, ConfirmEnded, ReclaimAttempt, RecordLateResult
 from graft.engine.driver.environment import AttachedWorker
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.records import Step
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, REPLAY, missing_flow_slot
+from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
+from graft.worker.hosts import app_wire
 from graft.worker.workspace import NO_WORKSPACE
 
 if TYPE_CHECKING:
     from graft.dispatch.apps.connection import WorkerConnection
-    from graft.worker.hosts.app_wire import Returned
 
 log = logging.getLogger("graft.cluster")
 
@@ -51,6 +52,9 @@ class AppWorkers(Stage, MemberObserver):
     def __init__(self, host: Host, nursery: trio.Nursery) -> None:
         self.host = host
         self.nursery = nursery
+        self.grace_seconds: float = GRACE_SECONDS
+        # The workers that are reclaiming attempts, by step, first token and epoch.
+        self._reclaimers: dict[tuple[StepKey, int, int], WorkerConnection] = {}
         self._workers: list[WorkerConnection] = []
         self._attempts: dict[tuple[StepKey, int], AppAttempt] = {}
         self._queued: dict[str, dict[AppAttempt, None]] = {}  # by kind of slot, the oldest first
@@ -101,6 +105,10 @@ class AppWorkers(Stage, MemberObserver):
         for worker in self._workers:
             worker.close(f"the lease of {self.host.member} has expired")
 
+    def run_changed(self, batch: Happened) -> None:
+        for worker in self._workers:
+            worker.acknowledge(batch.run)
+
     def release_reduced(self, text: str) -> None:
         log.warning("%s", text)
 
@@ -140,6 +148,7 @@ class AppWorkers(Stage, MemberObserver):
             if worker.is_available:
                 counts.update(worker.slots)
         slots = list(counts.items())
+        slots += {worker.grace_entry() for worker in self._workers if worker.is_available and worker.can_reclaim}
         for kind in counts:
             missing = set.intersection(*(worker.missing_flows() for worker in self._serving(kind)))
             slots += [missing_flow_slot(kind, flow) for flow in missing]
@@ -178,9 +187,37 @@ class AppWorkers(Stage, MemberObserver):
     async def claim(self, attempt: AppAttempt) -> bool:
         """Record that a worker has a `once` attempt, and return whether it may start it."""
         identity = AttemptId(*attempt.assignment.key, attempt.assignment.token)
+        return await self._commit(ClaimAttempt(identity, **self.host.stamp())) is None
+
+    async def reclaim(self, worker: WorkerConnection, app: str, request: app_wire.Reclaim) -> None:
+        """Respond to a worker's request for an attempt. If the engine agrees, that arrives in `_resume`."""
+        host = self.host
+        attempt = AttemptId(*request.key, request.token)
+        command = ReclaimAttempt(app, attempt, request.origin, request.epoch, host.member, host.incarnation)
+        identity = (request.key, request.token, request.epoch)
+        rejection = reclaims.check(host.engine.state, command)
+        if rejection == reclaims.NOT_YET or identity in self._reclaimers:
+            worker.send(app_wire.Postponed(request.key, request.token))
+            return
+        # Only the log can refuse it, since this member may be behind.
+        self._reclaimers[identity] = worker
+        try:
+            rejection = await self._commit(replace(command, **host.stamp()))
+            # The member holds back its attempts while it catches up.
+            with trio.move_on_after(app_wire.HEARTBEAT_SECONDS):
+                while rejection is None and identity in self._reclaimers:  # noqa: ASYNC110 - rare and brief
+                    await trio.sleep(RETRY_SECONDS)
+        finally:
+            is_resumed = self._reclaimers.pop(identity, None) is None
+        if not is_resumed:
+            response = app_wire.Postponed if rejection in (None, reclaims.NOT_YET) else app_wire.Refused
+            worker.send(response(request.key, request.token))
+
+    async def _commit(self, command: Command) -> str | None:
+        """Submit an idempotent command until it is applied, and return the engine's rejection, if any."""
         while True:
             try:
-                return (await self.host.submitter.request(ClaimAttempt(identity, **self.host.stamp()))).refused is None
+                return (await self.host.submitter.request(command)).refused
             except (Rejected, StorageError):
                 await trio.sleep(RETRY_SECONDS)  # There may be no leader at the moment.
 
@@ -189,7 +226,7 @@ class AppWorkers(Stage, MemberObserver):
         ids = tuple(AttemptId(*key, token) for key, token in attempts)
         self.host.submitter.submit(ConfirmEnded(app, ids, **self.host.stamp()))
 
-    def record_late_result(self, app: str, result: Returned) -> None:
+    def record_late_result(self, app: str, result: app_wire.Returned) -> None:
         """Record the result of a `once` attempt, unless its step has one. Workers repeat them on every new stream."""
         run = self.host.view.run(result.key[0])
         step = self.host.view.step(*result.key)
@@ -226,21 +263,51 @@ class AppWorkers(Stage, MemberObserver):
         if assignment.trial_base is not None:  # the engine has not reserved a slot for it
             self._send(attempt, self._choose(attempt, self._capable(attempt) or self._serving(attempt.kind)))
             return
+        state = self.host.engine.state
+        step = state.steps.get(assignment.key)
+        if step is not None and step.custody is not None:
+            attempt.custody = step.custody
+            attempt.is_exclusive = reclaims.is_exclusive(state, step)
+            if step.is_reclaimed:
+                self._resume(attempt, step)
+                return
         self._queued.setdefault(attempt.kind, {})[attempt] = None
         self._dispatch(attempt.kind)
         if attempt.kind in self._queued:
             self._is_stale.set()
+
+    def _resume(self, attempt: AppAttempt, step: Step) -> None:
+        """Return a reclaimed attempt to its worker. If that has gone again, another grace period starts."""
+        assert step.custody is not None
+        key = attempt.assignment.key
+        worker = self._reclaimers.pop((key, step.custody.token, step.custody.epoch), None)
+        if worker is None or worker.close_reason:
+            attempt.cancelled = True
+            self._soon(self._settle, attempt, Outcome("lost"))
+            return
+        attempt.worker = worker
+        worker.on_settled = self._on_settled
+        worker.resume(attempt, step.chunks)
+        if self._is_cancelled(key, step.token):
+            self.cancel(key, step.token)
+
+    def _is_cancelled(self, key: StepKey, token: int) -> bool:
+        step = self.host.engine.state.steps.get(key)
+        return step is not None and step.token == token and step.status == "cancelling" and not step.is_finishing
 
     def cancel(self, key: StepKey, token: int) -> None:
         attempt = self._attempts.get((key, token))
         if attempt is None or attempt.cancelled:
             return
         attempt.cancelled = True
-        if attempt.send_cancel is not None:
-            attempt.send_cancel()
-            return
-        self._dequeue(attempt)
-        self._soon(self._cancel_unstarted, attempt)
+        if attempt.worker is None:
+            self._dequeue(attempt)
+            self._soon(self._cancel_unstarted, attempt)
+        elif attempt.custody is None or self._is_cancelled(key, token):
+            attempt.worker.cancel(attempt)
+        else:
+            # The member is stopping or has lost its lease, or the worker is on another stream. The step continues.
+            attempt.worker.close(f"{self.host.member} has released its steps")
 
     def _cancel_unstarted(self, attempt: AppAttempt) -> None:
         assignment = attempt.assignment
@@ -292,7 +359,7 @@ class AppWorkers(Stage, MemberObserver):
             title = "the step has an option that its worker's Graft does not know; upgrade Graft in a new release"
             self._soon(self._settle, attempt, attempt.failed(REPLAY, title))
             return
-        attempt.send_cancel = partial(worker.cancel, attempt)
+        attempt.worker = worker
         try:
             worker.start(attempt)
         except Exception as error:

@@ -249,6 +249,7 @@ async def _open_member(parts: _Components, peers: Peers) -> AsyncIterator[None]:
             )
         )
         assert environments is not None, "a server binds runs to environments"
+        apps.grace_seconds = float(settings.engine.worker_grace)
         web_host = _install_handlers(parts, member, prober, files, collector, environments, apps, nursery)
         async with trio.open_nursery() as starting:
             starting.start_soon(log_waiting, member, prober.foreign_members, log_sink)

@@ -29,13 +29,18 @@ import trio
 from msgspec import Meta
 
 from graft.errors import GraftError, UsageError
+from graft.ids import StepKey
 from graft.worker.hosts import wire
 
 VERSION: Final = 2
 """The version of the protocol that a worker offers. Graft 0.4.0 has version 1."""
 
+RECLAIM_VERSION: Final = 2
+"""The first version whose workers keep their attempts when a stream ends."""
+
 HEARTBEAT_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 15.0  # after which either side gives up on the other
+CLOSED_SECONDS: Final = 3.0  # the grace period after a stream has closed, unless the attempt is exclusive
 PIECE_BYTES: Final = 256 << 10  # of the stream, in one gRPC message; also of a file or a log, in one frame
 UPLOAD_WINDOW: Final = 8  # pieces that are not acknowledged yet
 MAX_LISTED: Final = 1000  # attempts or runs in one message
@@ -66,6 +71,52 @@ class Claimed(wire.Message, frozen=True):
     number: int
 
 
+class Terms(wire.Message, frozen=True):
+    """A notice that the attempt in the next `Start` can be reclaimed. The worker keeps its outcome until `Committed`.
+
+    With `fence_seconds`, the worker must cancel the attempt once its latest `Heard` is that old.
+    """
+
+    number: int
+    origin: int
+    fence_seconds: float | None
+
+
+class Committed(wire.Message, frozen=True):
+    """The response to `Settled` for an attempt with `Terms`."""
+
+    number: int
+
+
+class Heard(wire.Message, frozen=True):
+    """The response to `Alive`, from a member that holds a lease."""
+
+    sent_at: float
+
+
+class Resume(wire.Message, frozen=True):
+    """A response to `Reclaim`: the attempt's number on this stream, and how many of its chunks are recorded."""
+
+    key: StepKey
+    token: int
+    number: int
+    chunks: int
+
+
+class Postponed(wire.Message, frozen=True):
+    """A response to `Reclaim`, which the worker is to repeat later."""
+
+    key: StepKey
+    token: int
+
+
+class Refused(wire.Message, frozen=True):
+    """A response to `Reclaim` or to an invalid message: the worker is to cancel the attempt and discard its outcome."""
+
+    key: StepKey
+    token: int
+
+
 class Stored(wire.Message, frozen=True):
     """The response to each `Upload`."""
 
@@ -80,6 +131,17 @@ class FinishedRuns(wire.Message, frozen=True):
 
 class Alive(wire.Message, frozen=True):
     """The worker's heartbeat. It gets no attempts before the first, so it can abandon a handshake without loss."""
+
+    sent_at: float = 0.0  # on the worker's clock
+
+
+class Reclaim(wire.Message, frozen=True):
+    """A request to continue an attempt of an earlier stream (`ReclaimAttempt`). It precedes the first `Alive`."""
+
+    key: tuple[_Number, _Number, _Number]
+    token: _Number
+    origin: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+    epoch: Annotated[int, Meta(ge=1, le=1 << 62)]
 
 
 class Log(wire.Message, frozen=True):
@@ -145,6 +207,12 @@ MemberMessage = (
     | Registered
     | HandOver
     | Claimed
+    | Terms
+    | Committed
+    | Heard
+    | Resume
+    | Postponed
+    | Refused
     | Stored
     | FinishedRuns
 )
@@ -157,6 +225,7 @@ WorkerMessage = (
     | Log
     | Upload
     | Claim
+    | Reclaim
     | Ended
     | Returned
     | ScratchRuns
