@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import Factory, define
+from msgspec.structs import replace
 
 from graft.guest.files import WorkerFiles
 from graft.ids import KeyParts, StepKey
@@ -25,6 +26,7 @@ from graft.plan import ErrorRecord
 from graft.plan.apps import NO_WORKER, WORKER_LEFT, AppRelease
 from graft.plan.artifacts import stored_hashes
 from graft.statuses import LOST_MEMBER, SUSPENDED
+from graft.transport.channel import PROXY_HINT
 from graft.worker.assignment import Assignment, CacheHit, Outcome
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire, wire
@@ -38,10 +40,13 @@ logger = logging.getLogger("graft.app")
 
 MAX_UNSENT_LOG_BYTES: Final = 32 << 20  # while more than this is waiting to be sent, log lines are discarded
 MAX_HELD_LOG_BYTES: Final = 1 << 20  # the same for one attempt without a stream
+LARGE_OUTCOME_BYTES: Final = 64 << 10  # a smaller outcome is never blamed for a reset
+MAX_RESETS: Final = 5  # of streams that carry one outcome; a proxy also resets a stream when its member dies
 
 FENCED: Final = (
     "The step %s in run %s is cancelled, because it has a pool, a key or an undo, and no member has responded for %g s."
 )
+RESET: Final = "The stream was reset while it carried the result of the step %s in run %s. If that recurs, %s."
 
 Identity = tuple[StepKey, int]  # a step and the fencing token that the attempt started with
 
@@ -59,6 +64,7 @@ class ReceivedAttempt:
     started_at: float  # Unix time
     confirmed_at: float = 0.0  # the `Session.confirmed_at` of its previous stream
     epoch: int = 0  # the number of requests to reclaim it
+    resets: int = 0  # the number of streams that were reset while they carried its outcome
     result: Outcome | None = None  # how its code has ended
     outcome: Outcome | None = None  # what is reported, which differs if it was given up before that
     outputs: set[str] = Factory(set)  # the hashes of the files that it has stored
@@ -83,6 +89,33 @@ class ReceivedAttempt:
     @property
     def is_once(self) -> bool:
         return self.assignment.node.effect == "once"
+
+    @property
+    def has_large_outcome(self) -> bool:
+        """True if it reports a result with files or a large value."""
+        result = self.result
+        if result is None or result is not self.outcome:
+            return False
+        size = sum(len(data) for data in (result.value, result.state, result.adds) if data)
+        return bool(self.outputs) or size > LARGE_OUTCOME_BYTES
+
+    def count_reset(self, address: str) -> None:
+        """Count a reset. Replace an outcome that never gets through, since another attempt would fare no better."""
+        assert self.result is not None, "the attempt has no result"
+        step = self.assignment
+        self.resets += 1
+        if self.resets == 1:
+            logger.warning(RESET, step.path, step.run_id, PROXY_HINT)
+        if self.resets < MAX_RESETS:
+            return
+        if self.result.status == "succeeded":
+            title = f"the step finished, but the proxy at {address} refused its result {self.resets} times"
+            error = ErrorRecord("too_large", title, PROXY_HINT, step.path, step.attempt)
+            self.result = Outcome("failed", error=error, is_permanent=True)
+        else:
+            self.result = replace(self.result, value=None, artifacts=None)
+        self.outcome = self.result
+        self.outputs = set()
 
     def late_result(self) -> app_wire.Returned | None:
         """Return the report of a success for a `once` step that has no attempt, if it consists of a small value."""

@@ -54,6 +54,7 @@ class Session:
         self._lease_seconds = app_wire.SILENCE_SECONDS
         self._heartbeat_at = trio.current_time()
         self._uploading = trio.Lock()
+        self._first_large: ReceivedAttempt | None = None  # whose outcome was the first large one on this stream
         self._stored, self._upload_responses = trio.open_memory_channel[str](app_wire.UPLOAD_WINDOW)
 
     @property
@@ -72,11 +73,14 @@ class Session:
                 trio.open_nursery() as self._nursery,
             ):
                 self._nursery.start_soon(self._exchange_heartbeats)
+                self._nursery.start_soon(self._move_after, replies.going_away)
                 try:
                     await self._read(replies)
                 except GraftError as error:
                     refusal = error
                     self._close(error.message)
+                    if replies.was_reset:
+                        self._note_reset()
                 finally:
                     self._nursery = None
         finally:
@@ -125,6 +129,27 @@ class Session:
     def _was_frozen(self) -> bool:
         """True if the member must have given up, so that the attempts still in the socket may run elsewhere."""
         return trio.current_time() - self._heartbeat_at > app_wire.SILENCE_SECONDS + app_wire.HEARTBEAT_SECONDS
+
+    async def _move_after(self, going_away: trio.Event) -> None:
+        """Move to another stream once a proxy retires this connection, so that its old process can exit."""
+        await going_away.wait()
+        await self.registered.wait()
+        self.released.set()
+        sessions = self._state.sessions
+        # The release keeps these slots until it has others.
+        while sessions[-1] is self or not sessions[-1].registered.is_set():  # noqa: ASYNC110 - it spans sessions
+            await trio.sleep(app_wire.HEARTBEAT_SECONDS)
+        self.send(app_wire.Leave())
+        await trio.sleep(app_wire.HEARTBEAT_SECONDS)  # Attempts may be on their way.
+        while self._attempts or self._uncommitted:
+            await self._state.changes.park()
+        self._close("the worker has another stream")
+
+    def _note_reset(self) -> None:
+        """Blame a reset on the first large outcome. A later one may only have met a limit that others had used up."""
+        attempt = self._first_large
+        if attempt is not None and attempt.identity in self._state.unsettled:
+            attempt.count_reset(self.address)
 
     def _close(self, reason: str) -> None:
         self.close_reason = self.close_reason or reason
@@ -263,10 +288,21 @@ class Session:
         if outcome.status == SUSPENDED and attempt.epoch:
             # An inline step needs more of its journal to start, but a member never starts a reclaimed attempt.
             self._report(attempt, attempt.unstarted())
-        elif attempt.outputs and outcome is attempt.result:
-            self._spawn(self._upload_outputs, attempt, outcome)
-        else:
+        elif not attempt.has_large_outcome:
             self._report(attempt, outcome)
+        elif attempt.outputs or attempt.epoch:
+            self._spawn(self._send_large, attempt, outcome)
+        else:
+            self._first_large = self._first_large or attempt
+            self._report(attempt, outcome)
+
+    async def _send_large(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
+        async with self._uploading:
+            self._first_large = self._first_large or attempt
+            await self._upload_outputs(attempt, outcome)
+            # Those of reclaimed attempts are committed one at a time, in case a proxy refuses them together.
+            while attempt.epoch and attempt.number in self._uncommitted:
+                await self._state.changes.park()
 
     def _report(self, attempt: ReceivedAttempt, outcome: Outcome) -> None:
         if self._attempts.pop(attempt.number, None) is None:
@@ -352,8 +388,7 @@ class Session:
         files = self._state.files
         try:
             for sha256 in filter(files.blobs.has, attempt.outputs):  # the member checks the references to other files
-                async with self._uploading:
-                    await self._upload(attempt, sha256)
+                await self._upload(attempt, sha256)
             files.copies |= attempt.outputs
         except StorageError as error:
             outcome = without_files(attempt.assignment, outcome, error)
