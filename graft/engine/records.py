@@ -684,6 +684,7 @@ class Step(Record):
     threads: tuple[int, ...] = ()  # the `attempt_marker` of each abandoned thread that it must not overlap
     returned_thread: int = 0  # the marker of a thread that ended before its attempt settled
     custody: Custody | None = None  # of its latest attempt, until the worker has reported that attempt's end
+    thread_grace_ms: int = 0  # the grace period of the workers that run its `threads`
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

@@ -528,6 +528,8 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     step.due = 0
     if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
         step.orphan = 0
+    if command.thread:
+        threads.record(s, step, command.thread)
     if not _may_still_run(command):
         step.custody = None
     _store_artifacts(s, step, command.artifacts)
@@ -602,8 +604,6 @@ def _settle_unsuccessful(s: State, step: Step, command: AttemptSettled, *, resta
     """
     node, is_uncertain = s.node_of(step), may_have_happened(command.status, command.error, s.meta.rules)
     step.heartbeat = command.heartbeat or step.heartbeat
-    if command.thread:
-        threads.record(s, step, command.thread)
     # These error types have a meaning only in the run of an app (`graft.plan.apps`).
     error_type = command.error.type if step.release and command.error is not None else ""
     is_refused = command.status == "failed" and error_type == REPLAY

@@ -34,12 +34,15 @@ def record(s: State, step: Step, marker: int) -> None:
     if s.meta.rules < THREAD_RULES or marker == step.returned_thread:
         return
     step.threads = (marker,)
+    # An attempt from before the cluster was upgraded has no grace period, but its renewals still need time to commit.
+    step.thread_grace_ms = RENEWAL_MS if step.custody is None else max(RENEWAL_MS, step.custody.grace_ms)
     parent = s.parent_of(s.scope_of(step))
     while parent is not None:
         node = s.node_of(parent)
         if node.kind == "flow" and node.undo is not None and node.layer(s.level_of(parent)) is None:
             s.edit(parent)
             parent.threads = (*parent.threads, marker)
+            parent.thread_grace_ms = max(parent.thread_grace_ms, step.thread_grace_ms)
         parent = s.parent_of(s.scope_of(parent))
 
 
@@ -54,7 +57,7 @@ def renew(s: State, key: StepKey) -> None:
     step = s.steps.get(key)
     if step is not None and step.awaits_thread:
         s.edit(step)
-        step.due = s.time_of(step.run) + RENEWAL_MS + 15_000
+        step.due = s.time_of(step.run) + RENEWAL_MS + step.thread_grace_ms
         s.set_timer(step.due, *key)
 
 

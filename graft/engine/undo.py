@@ -57,6 +57,7 @@ def start_step(s: State, step: Step) -> None:
     else:
         s.edit(step)
         step.threads = origin.threads
+        step.thread_grace_ms = origin.thread_grace_ms
         if not uncertainty.hold_undo(s, step, origin):
             steps.enqueue(s, step)
 

@@ -48,6 +48,11 @@ FENCED: Final = (
 )
 RESET: Final = "The stream was reset while it carried the result of the step %s in run %s. If that recurs, %s."
 
+ABANDONED: Final = (
+    "The step %s in run %s was stopped, but its function has not returned. Until it does, it occupies a slot, and its "
+    "retry and undo wait. `graft worker --processes` can stop such a task."
+)
+
 Identity = tuple[StepKey, int]  # a step and the fencing token that the attempt started with
 
 
@@ -221,7 +226,8 @@ class WorkerState:
     running: dict[Identity, ReceivedAttempt] = Factory(dict)
     unsettled: dict[Identity, ReceivedAttempt] = Factory(dict)
     unclaimed: dict[ReceivedAttempt, None] = Factory(dict)  # the unsettled attempts that no session is handling
-    # The most recent `once` attempts with their results, the oldest first.
+    abandoned: dict[Identity, app_wire.Abandoned] = Factory(dict)  # the functions that have outlived their attempts
+    # The most recent `once` or abandoned attempts with their results, the oldest first.
     ended: dict[Identity, app_wire.Returned | None] = Factory(dict)
     changes: trio.lowlevel.ParkingLot = Factory(trio.lowlevel.ParkingLot)  # an attempt or a session has ended
     is_leaving: bool = False
@@ -279,6 +285,21 @@ class WorkerState:
             self.report(attempt, result)
         else:
             self._conclude(attempt)
+
+    def report_abandoned(self, attempt: ReceivedAttempt, is_running: bool) -> None:
+        """Report that a function has outlived its attempt, or has since returned."""
+        report = app_wire.Abandoned(*attempt.identity, attempt.is_once, is_running)
+        for session in self.sessions:
+            session.send(report)
+        if is_running:
+            self.abandoned[attempt.identity] = report
+            logger.warning(ABANDONED, attempt.assignment.path, attempt.assignment.run_id)
+            return
+        self.abandoned.pop(attempt.identity, None)
+        # The end of a `once` function is reported together with its result.
+        if not attempt.is_once:
+            self.remember_ended(attempt.identity, None)
+            self.report_ended([attempt.identity])
 
     # Settling
 
@@ -347,7 +368,7 @@ class WorkerState:
             del self.ended[next(iter(self.ended))]
 
     def report_ended(self, attempts: Iterable[Identity]) -> None:
-        """Report ended `once` attempts to the newest member, if there is one."""
+        """Report ended attempts to the newest member, if there is one."""
         if not self.sessions:
             return
         without_result = []

@@ -221,6 +221,8 @@ class Session:
     def _attach(self) -> None:
         self._is_attached = True
         self._state.sessions.append(self)
+        for report in self._state.abandoned.values():
+            self.send(report)
         self._state.report_ended(self._state.ended)
         self._state.reclaim()
         if self._state.is_leaving:
@@ -257,6 +259,7 @@ class Session:
             forward_log=attempt.queue_log,
             emit=attempt.emit if start.may_emit else None,
             recall=attempt.look_up,
+            on_abandoned=partial(state.report_abandoned, attempt),
             give_up=partial(state.report, attempt),
         )
         if attempt.identity in state.running or attempt.identity in state.unsettled:

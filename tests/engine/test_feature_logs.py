@@ -48,7 +48,7 @@ STATES = {
     "standbys": (7, "1952549c214ef968"),
     "state": (8, "2c4ab86814a3a316"),
     "streams": (8, "9a26623896ea72a8"),
-    "threads": (10, "fe86ca3a32eac4e9"),
+    "threads": (10, "22865f0587afdd6f"),
     "together": (14, "c47b41484a6f6374"),
     "tokens": (5, "bcfa7ccd69fed622"),
     "triggers": (20, "c4604f317db42751"),

@@ -7,16 +7,21 @@ from graft.engine.records import attempt_marker
 from graft.engine.threads import RENEWAL_MS
 from graft.plan import Node, Retry
 from graft.plan.actions import PythonAction
-from tests.engine.test_releases import confirm, restart_member, started
+from graft.plan.apps import grace_slot, slot_kind
+from tests.engine.test_releases import Shop, confirm, restart_member
 from tests.support.engines import flow
 
+GRACE_MS = 40_000
 RETRY = {"retry": Retry(attempts=2, initial_ms=10, jitter=False)}
 UNDO = {"undo": Node("undo", PythonAction("shop:cancel"))}
 both = pytest.mark.parametrize("options", [RETRY, UNDO], ids=["retry", "undo"])
 
 
 def booking(options):
-    shop = started(flow(Node("book", PythonAction("shop:book"), **options)))
+    shop = Shop(flow(Node("book", PythonAction("shop:book"), **options)))
+    shop.slots += ((grace_slot(slot_kind("shop", "A", is_function=False)), GRACE_MS),)
+    shop.connect("A")
+    shop.begin()
     (effect,) = shop.attempts.values()
     return shop, AttemptId(*effect.key, effect.token)
 
@@ -60,7 +65,7 @@ def test_the_end_of_a_thread_may_overtake_its_outcome(options):
 def test_a_hold_that_is_not_renewed_expires_after_the_grace(options):
     shop, attempt = booking(options)
     time_out(shop, attempt)
-    shop.timers(15_000)
+    shop.timers(GRACE_MS)
     assert not shop.attempts
     shop.timers(RENEWAL_MS)
     assert len(shop.attempts) == 1

@@ -24,6 +24,7 @@ from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.statuses import (
     APPROVAL,
+    AWAITS_THREAD,
     BETWEEN_ITERATIONS,
     CANCELLED_BY_FLOW,
     CHECK_DELAYED,
@@ -215,6 +216,8 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
             f"`graft upgrade {run} --to FLOW` for new code, `graft retry {run}` to try again, or `graft cancel {run}`"
         )
         yield Cause("person", f"it cannot continue; use {remedy}, which skips the flow's own cleanup")
+    elif step.reason == AWAITS_THREAD:
+        yield Cause("worker", "it starts when the thread returns, or its worker stops: see `graft status`")
     elif step.reason == CHECK_DELAYED:
         yield Cause("timer", "waiting to check again", until=step.due_at)
     elif step.reason in (SLEEPING, BETWEEN_ITERATIONS):

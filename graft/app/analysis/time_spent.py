@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from graft.statuses import (
     AWAITING,
+    AWAITS_THREAD,
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
     DEADLINE,
@@ -143,7 +144,7 @@ class TimeSpent:
                 return "signal"
             case "waiting" if event.reason.startswith(PEER):
                 return "run"
-            case "waiting" if event.reason.startswith(UNPLACEABLE + NO_APP_WORKER):
+            case "waiting" if event.reason.startswith((UNPLACEABLE + NO_APP_WORKER, AWAITS_THREAD)):
                 return "worker"
             case "waiting":
                 return "member" if event.reason.startswith(UNPLACEABLE) else "person"

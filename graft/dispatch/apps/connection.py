@@ -14,6 +14,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
+from graft.dispatch.apps.abandoned import AbandonedThreads
 from graft.dispatch.apps.attempts import AppAttempt
 from graft.engine.commands import ReclaimAttempt
 from graft.engine.driver.blob_owners import not_owned
@@ -96,8 +97,10 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         self._expires_at = expires_at
         self._is_local = is_local
         self._app = qualify(worker.namespace, worker.app)
+        self._task_kind = slot_kind(self._app, worker.release, is_function=False)
+        self._abandoned = AbandonedThreads(self._host, self._app)
         self.slots = {
-            slot_kind(self._app, worker.release, is_function=False): worker.capacity,
+            self._task_kind: worker.capacity,
             slot_kind(self._app, worker.release, is_function=True): FUNCTION_SLOTS,
         }
         self.outbox = app_wire.Outbox()
@@ -131,8 +134,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
 
     def grace_entry(self) -> tuple[str, int]:
         """Return the entry among the member's slots that gives the worker's steps a grace period."""
-        kind = slot_kind(self._app, self._worker.release, is_function=False)
-        return grace_slot(kind), round(1000 * self._pool.grace_seconds)
+        return grace_slot(self._task_kind), round(1000 * self._pool.grace_seconds)
 
     def missing_flows(self) -> set[str]:
         """Return the flows that only other workers of its release have registered."""
@@ -148,11 +150,17 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         return self.version == app_wire.VERSION or node_version(node) <= app_wire.CLUSTER_VERSIONS[self.version]
 
     def free_slots(self, kind: str) -> int:
-        return self.slots[kind] - self._used[kind]
+        return self.slots[kind] - self._used[kind] - self.abandoned_slots(kind)
+
+    def abandoned_slots(self, kind: str) -> int:
+        """Return how many of its slots are occupied by threads that have outlived their attempts."""
+        return min(len(self._abandoned), self.slots[kind]) if kind == self._task_kind else 0
 
     def describe(self) -> AttachedWorker:
         running = len(self.attempts) + sum(map(len, self._uncommitted.values()))
-        return evolve(self._worker, running=running, is_leaving=not self.is_available)
+        return evolve(
+            self._worker, running=running, is_leaving=not self.is_available, abandoned_threads=len(self._abandoned)
+        )
 
     def start(self, attempt: AppAttempt) -> None:
         """Send an attempt. If encoding it raises, it is not sent."""
@@ -319,6 +327,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         match message:
             case app_wire.Alive(sent_at):
                 self._is_alive.set()
+                self._abandoned.renew_holds()
                 if self.version >= app_wire.RECLAIM_VERSION and self._pool.lease_seconds > 0:
                     self.send(app_wire.Heard(sent_at))
             case app_wire.Reclaim() if self.version >= app_wire.RECLAIM_VERSION:
@@ -342,12 +351,17 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             case app_wire.Returned():
                 wire.check_late_result(message.value)
                 self._pool.record_late_result(self._app, message)
+            case app_wire.Abandoned():
+                self._abandoned.update(message)
+                self._pool.update_slots()
             case app_wire.ScratchRuns(runs):
                 self.send(app_wire.FinishedRuns([run for run in runs if self._is_finished(run)]))
             case app_wire.Leave():
                 self._withdraw()
             case app_wire.Goodbye():
                 self._has_left = True
+                if threads := self._abandoned.repeatable():
+                    self._pool.confirm_ended(self._app, threads)
                 self.close("it has left")
             case _:
                 self._handle_report(message)
@@ -399,6 +413,9 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             outcome = attempt.failed("executor.rejected", title)
         elif outcome.lacks:  # the worker has already tried to download it, so starting it again here cannot help
             outcome = replace(outcome, lacks="")
+        thread = self._abandoned.marker_of(attempt.assignment.key, attempt.worker_token)
+        if thread != outcome.thread:
+            outcome = replace(outcome, thread=thread)
         self.on_settled(attempt, outcome)
 
     # Files

@@ -22,7 +22,15 @@ from msgspec.structs import replace
 from graft.dispatch.apps.attempts import AppAttempt, kind_of, stored_app
 from graft.dispatch.stages import Attempt, Stage
 from graft.engine import Happened, reclaims
-from graft.engine.commands import AttemptId, ClaimAttempt, Command, ConfirmEnded, ReclaimAttempt, RecordLateResult
+from graft.engine.commands import (
+    AttemptId,
+    ClaimAttempt,
+    Command,
+    ConfirmEnded,
+    ReclaimAttempt,
+    RecordLateResult,
+    RenewHolds,
+)
 from graft.engine.driver.environment import AttachedWorker
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
@@ -30,7 +38,7 @@ from graft.engine.records import Step
 from graft.errors import Rejected, StorageError
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, missing_flow_slot
+from graft.plan.apps import GRACE_SECONDS, NO_WORKER, REPLAY, abandoned_kind, missing_flow_slot
 from graft.plan.calls import needs_coroutine
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.heartbeat import ProgressNote
@@ -147,7 +155,15 @@ class AppWorkers(Stage, MemberObserver):
         for worker in self._workers:
             if worker.is_available:
                 counts.update(worker.slots)
-        slots = list(counts.items())
+        abandoned = Counter(
+            {kind: sum(worker.abandoned_slots(kind) for worker in self._serving(kind)) for kind in counts}
+        )
+        if self.host.driver.version < RenewHolds.since_version:
+            # Older members would not understand the entries for abandoned threads.
+            slots = list((counts - abandoned).items())
+        else:
+            slots = list(counts.items())
+            slots += [(abandoned_kind(kind), count) for kind, count in abandoned.items() if count]
         slots += {worker.grace_entry() for worker in self._workers if worker.is_available and worker.can_reclaim}
         for kind in counts:
             missing = set.intersection(*(worker.missing_flows() for worker in self._serving(kind)))
@@ -222,7 +238,7 @@ class AppWorkers(Stage, MemberObserver):
                 await trio.sleep(RETRY_SECONDS)  # There may be no leader at the moment.
 
     def confirm_ended(self, app: str, attempts: Sequence[tuple[StepKey, int]]) -> None:
-        """Record that the functions of some `once` attempts do not run."""
+        """Record that the functions of some attempts do not run."""
         ids = tuple(AttemptId(*key, token) for key, token in attempts)
         self.host.submitter.submit(ConfirmEnded(app, ids, **self.host.stamp()))
 

@@ -164,7 +164,7 @@ class Claim(wire.Message, frozen=True):
 
 
 class Ended(wire.Message, frozen=True):
-    """A report that the functions of these `once` attempts, given by key and token, do not run any more."""
+    """A report that the functions of these `once` or abandoned attempts, given by key and token, have ended."""
 
     attempts: Annotated[list[tuple[tuple[_Number, _Number, _Number], _Number]], Meta(max_length=MAX_LISTED)]
 
@@ -180,6 +180,15 @@ class Returned(wire.Message, frozen=True):
     run_id: str
     run_started_ms: _Number
     value: Annotated[bytes, Meta(max_length=MAX_RETURNED_BYTES)]  # JSON
+
+
+class Abandoned(wire.Message, frozen=True):
+    """A report that a function has outlived its attempt, or has since returned. It precedes the attempt's outcome."""
+
+    key: tuple[_Number, _Number, _Number]
+    token: _Number
+    is_once: bool
+    is_running: bool
 
 
 class ScratchRuns(wire.Message, frozen=True):
@@ -228,6 +237,7 @@ WorkerMessage = (
     | Reclaim
     | Ended
     | Returned
+    | Abandoned
     | ScratchRuns
     | Leave
     | Goodbye
