@@ -19,7 +19,7 @@ from graft.engine import steps
 from graft.engine.commands import AttemptSettled, ReclaimAttempt
 from graft.engine.effects import CancelAttempt, StartAttempt
 from graft.engine.records import NONE, Member, Step, attempt_marker
-from graft.engine.scheduler import pools
+from graft.engine.scheduler import concurrency, pools
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
@@ -35,8 +35,13 @@ NOT_YET: Final = "the attempt cannot be reclaimed yet"
 
 
 def is_exclusive(s: State, step: Step) -> bool:
-    """Return whether a step has a pool, a key or an undo, so that its attempt must not outlast the grace period."""
-    return bool(s.line_of(step).uses or step.holds_key or s.node_of(step).undo)
+    """Return whether a step has a pool, a key or an undo, so that its attempt must not outlast the grace period.
+
+    The keys and undos of its run and of the steps around it count too, since those can finish without the attempt.
+    """
+    if s.line_of(step).uses or s.run_of(step).keys:
+        return True
+    return any(owner.holds_key or s.node_of(owner).undo for owner in (step, *concurrency.ancestors(s, step)))
 
 
 def try_detach(s: State, step: Step, loss: AttemptSettled) -> bool:
