@@ -14,7 +14,7 @@ import msgspec
 from attrs import frozen
 from msgspec.structs import replace
 
-from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, invariants
+from graft.engine import Applied, CancelAttempt, Decide, Engine, Happened, RunEnded, invariants, reclaims
 from graft.engine.commands import (
     RULES,
     AnswerWait,
@@ -342,7 +342,7 @@ class EngineHarness:
                 reported, reason, attempt = self.last_events[key]
                 assert reported == step.status, f"{step} was reported as {reported}"
                 # The loss and the return of a connection change the reason without an event.
-                has_lost_stream = step.member and (step.grace_until or step.is_reclaimed)
+                has_lost_stream = step.reason in (reclaims.DETACHED, reclaims.RECLAIMED)
                 if step.status not in FINAL and not (state.is_stranded(step) or has_lost_stream):
                     assert (reason, attempt) == (step.reason, step.attempt), (
                         f"{step} was reported with {reason} {attempt}"
