@@ -63,7 +63,7 @@ from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
 from tests.async_flows import test_children, test_entities, test_expiry, test_parking, test_predictions
 from tests.async_flows.sites import Site, probe
-from tests.engine import test_backlog, test_peers, test_releases, test_threads
+from tests.engine import test_backlog, test_peers, test_reclaims, test_releases, test_threads
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import triggers
@@ -399,6 +399,16 @@ async def threads(base: Path) -> None:
     test_releases.confirm(shop, attempt)
 
 
+async def reclaims(base: Path) -> None:
+    """Reclaim an attempt after its grace period, and again within the one that follows a restart of its member."""
+    await trio.lowlevel.checkpoint()
+    site = test_reclaims.Site()
+    site.expire()
+    assert site.reclaim() is None
+    site.register("a")
+    assert site.reclaim(epoch=2) is None
+
+
 async def releases(base: Path) -> None:
     """Claim, lose and confirm a `once` attempt, park its run on a new release, roll that back, and move the run."""
     await trio.lowlevel.checkpoint()
@@ -531,6 +541,7 @@ TOGETHER: Final = {
     "key_choice": key_choice,
     "dismissal": dismissal,
     "late_results": late_results,
+    "reclaims": reclaims,
     "claims": claims,
     "peers": peers,
     "releases": releases,

@@ -19,7 +19,7 @@ from graft.engine.scheduler.type_limits import type_pools
 from graft.interfaces import WriteBatch
 from graft.plan import Concurrency, DeclaredPool, ErrorRecord, Node, encode
 from graft.plan.actions import PeerAction, UntilAction, WaitAction
-from graft.plan.apps import REPLAY, app_base, slot_kind
+from graft.plan.apps import REPLAY, app_base, grace_slot, slot_kind
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, encode_schedule, encode_trigger
 from graft.platform.system import SystemEntropy
 from graft.raft.driver import Founding
@@ -129,8 +129,8 @@ class Cluster:
             kind = slot_kind("shop", release, is_function=False)
         self.advertise((kind, slots))
 
-    def advertise(self, slots):
-        self.accept(c.RegisterMember("m", self.incarnation, (slots,), rules=c.RULES, origin="1:tag"))
+    def advertise(self, *slots):
+        self.accept(c.RegisterMember("m", self.incarnation, slots, rules=c.RULES, origin="1:tag"))
 
     def detach(self):
         self.advertise(("*", 0))
@@ -237,11 +237,15 @@ def operate_on_runs(cluster, runs):
 
 
 def change_members(cluster, runs):
+    if cluster.is_app:
+        kind = slot_kind("shop", "A", is_function=False)
+        cluster.advertise(*cluster.state.members["m"].slots, (grace_slot(kind), 1))
     once = cluster.start("once")
     while not cluster.state.steps[once, 0, 0].member:
         cluster.accept(c.SucceedAttempts((c.Success(*cluster.attempt(), b"1"),)))
     attempt = cluster.attempt(once)
     cluster.accept(c.ClaimAttempt(attempt))
+    cluster.apply(c.ReclaimAttempt("shop", attempt, cluster.incarnation, 1, "m", cluster.incarnation))
     cluster.detach()
     cluster.catch_up()
     cluster.accept(c.SetStandbys(("standby",)))
@@ -249,6 +253,8 @@ def change_members(cluster, runs):
     cluster.accept(c.DrainMember("m", draining=False))
     cluster.accept(c.AnnounceLeader("m"))
     cluster.accept(c.MemberDown("m", cluster.incarnation))
+    cluster.now += 1
+    cluster.catch_up()
     cluster.accept(c.ConfirmStopped(cluster.incarnation))
     cluster.accept(c.RenewHolds((attempt[:3],)))
     cluster.accept(c.ConfirmEnded("shop", (attempt,)))

@@ -4,6 +4,7 @@ import secrets
 import pytest
 
 import graft
+from graft.engine.commands import CLUSTER_VERSION, ReclaimAttempt
 from tests.guest.harness import Project, release_directory
 
 
@@ -32,3 +33,9 @@ def project(tmp_path):
     project = Project(tmp_path)
     yield project
     project.close()
+
+
+@pytest.fixture
+def older_cluster(monkeypatch):
+    """Make the cluster's version too low for reclaims, so that an attempt ends with its stream."""
+    monkeypatch.setattr(ReclaimAttempt, "since_version", CLUSTER_VERSION + 1)

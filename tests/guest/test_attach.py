@@ -248,6 +248,14 @@ async def test_a_step_with_a_newer_option_is_parked_until_a_newer_release_connec
     assert world.steps == [("newer", "pay")]
 
 
+async def test_the_steps_of_an_older_worker_have_no_grace_period(start_older, tmp_path):
+    async with open_site(tmp_path) as (member, client, workers):
+        await start_older(workers, member)
+        await client.start_flow("held")
+        await until(lambda: world.events)
+        assert [step.custody for step in member.engine.host.engine.state.steps.values() if step.member] == [None]
+
+
 # Leaving
 
 
@@ -343,6 +351,7 @@ async def test_a_once_function_that_outlasts_its_worker_is_not_reported_as_ended
 
 
 @pytest.mark.parametrize("failure", ["cut", "frozen"])
+@pytest.mark.usefixtures("older_cluster")
 async def test_a_worker_that_is_cut_off_cancels_its_steps_and_reconnects(tmp_path, failure):
     async with (
         open_standalone(tmp_path) as member,
@@ -364,6 +373,7 @@ async def test_a_worker_that_is_cut_off_cancels_its_steps_and_reconnects(tmp_pat
         assert world.steps == [("first", "hold"), ("second", "hold")]
 
 
+@pytest.mark.usefixtures("older_cluster")
 async def test_a_negative_check_waits_until_the_worker_confirms_that_the_function_has_ended(tmp_path):
     async with (
         open_standalone(tmp_path) as member,

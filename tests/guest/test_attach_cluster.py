@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
-import trio
 from attrs import evolve
 
 from tests.guest.attached import open_workers, quick_heartbeats, result_of, step_of  # noqa: F401
@@ -25,7 +24,7 @@ async def open_cluster(directory, **settings):
     field = Field(directory, NAMES)
     async with field.together(NAMES, **settings) as serving, open_workers(app, directory) as workers:
         driver = serving["a"].member.host.driver
-        leader = await until(lambda: driver.version >= 13 and driver.leader)
+        leader = await until(lambda: driver.version >= 14 and driver.leader)
         async with field.client() as client:
             try:
                 yield field, serving, sorted(NAMES, key=lambda name: name != leader), client, workers
@@ -37,34 +36,29 @@ def host_of(process):
     return process.member.host
 
 
-async def test_a_worker_survives_the_loss_of_its_member_and_confirms_its_once_step(tmp_path):
+async def test_a_worker_keeps_its_steps_when_its_member_is_lost(tmp_path):
     async with open_cluster(tmp_path) as (field, _, names, client, workers):
         worker = await workers.start(partial(field.client, *names, role="author"), grace_ms=0)
         held = await client.start_flow("held")
         payment = await client.start_flow("payment")
         await until(lambda: {"started", "paying"} <= set(world.events))
         field.scopes[names[0]].cancel()
-        await until(lambda: world.events.count("started") == 2 and "checked" in world.events)
-        assert "cancelled" in world.events
-        assert worker.addresses != [field.address[names[0]]]
-        await never(lambda: world.events.count("paying") > 1, 0.2)
+        await until(lambda: worker.addresses and field.address[names[0]] not in worker.addresses)
         world.go.set()
         world.may_return.set()
         assert await result_of(client, held) == 1
-        assert await result_of(client, payment) == "paid"
-        assert world.events.count("paid") == 1
+        assert await result_of(client, payment) == "declined"
+        assert sorted(world.events) == ["declined", "paying", "started"]
 
 
-async def test_a_stopping_member_hands_over_its_workers_and_keeps_their_running_steps(tmp_path):
+async def test_a_stopping_member_hands_over_its_workers_with_their_running_steps(tmp_path):
     async with open_cluster(tmp_path, **{"engine.drain_timeout": "1h"}) as (field, serving, names, client, workers):
         worker = await workers.start(partial(field.client, *names, role="author"))
         held = await client.start_flow("held")
         await until(lambda: world.events)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(serving[names[0]].stop)
-            await until(lambda: len(worker.addresses) == 2)
-            assert await result_of(client, await client.start_flow("chain")) == 8
-            world.go.set()
+        await serving[names[0]].stop()
+        assert await result_of(client, await client.start_flow("chain")) == 8
+        world.go.set()
         assert await result_of(client, held) == 1
         assert world.events == ["started", "flow began"]
         await until(lambda: len(worker.addresses) == 1)
@@ -111,5 +105,24 @@ async def test_a_member_without_a_quorum_releases_its_workers(tmp_path):
         await until(lambda: world.events)
         for name in names[1:]:
             field.scopes[name].cancel()
-        await until(lambda: "cancelled" in world.events)
+        await until(lambda: not (worker.addresses or host_of(serving[names[0]]).attached_workers()))
         await never(lambda: worker.addresses or host_of(serving[names[0]]).attached_workers(), 0.2)
+        assert world.events == ["started"]
+
+
+@pytest.mark.parametrize("is_graceful", [True, False], ids=["stopped", "killed"])
+async def test_a_running_step_survives_the_restart_of_the_only_server(tmp_path, is_graceful):
+    field = Field(tmp_path, ["a"])
+    async with open_workers(app, tmp_path) as workers:
+        async with field.together(["a"], **{"engine.drain_timeout": "0s"}) as serving, field.client() as client:
+            await until(lambda: host_of(serving["a"]).driver.version >= 14)
+            await workers.start(partial(field.client, "a", role="author"))
+            held = await client.start_flow("held")
+            await until(lambda: world.events)
+            if is_graceful:
+                await serving["a"].stop()
+        async with field.together(["a"]) as serving, field.client() as client:
+            await until(lambda: host_of(serving["a"]).attached_workers())
+            world.go.set()
+            assert await result_of(client, held) == 1
+    assert world.events == ["started"]

@@ -79,4 +79,4 @@ def test_a_fork_does_not_keep_the_connection_of_a_killed_worker_open(project):
         os.kill(killed.pid, signal.SIGKILL)
         other = project.worker("shop:app")
         assert result(project) == other.pid
-        assert "was lost: its connection closed" in project.read(".graft/holder.log")
+        assert "was disconnected: its connection closed" in project.read(".graft/holder.log")

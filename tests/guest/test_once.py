@@ -12,6 +12,7 @@ from graft.app.analysis.recordings import read_recording
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.sim.flow.replay import RunReplayer
+from graft.worker.hosts import app_wire
 from tests.guest.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.network import open_proxy
 from tests.support.waiting import until, until_sync
@@ -39,6 +40,10 @@ async def open_bank(directory, grace_ms=0):
 
 async def inbox(client):
     return [(item.path, item.kind) for item in await client.inbox()]
+
+
+async def is_uncertain(client, run_id, path):
+    return (await step_of(client, run_id, path)).status == "uncertain"
 
 
 def find_charge():
@@ -73,6 +78,18 @@ async def send(user):
     world.paid.append(user)
     await trio.to_thread.run_sync(world.may_return.wait, abandon_on_cancel=True)
     return user
+
+
+@graft.task(effect="once")
+def slow_refusal():
+    world.paid.append("slow_refusal")
+    world.may_return.wait()
+    raise ValueError("declined")
+
+
+@app.flow
+async def refused():
+    return await slow_refusal()
 
 
 @app.flow
@@ -152,7 +169,9 @@ async def test_a_failing_map_records_the_results_of_its_running_items(tmp_path):
 
 
 @pytest.mark.parametrize("cause", ["cancellation", "connection"])
-async def test_a_function_that_outlasts_its_attempt_is_uncertain_until_it_returns(tmp_path, caplog, cause):
+async def test_a_function_that_outlasts_its_attempt_is_uncertain_until_it_returns(tmp_path, caplog, request, cause):
+    if cause == "connection":
+        request.getfixturevalue("older_cluster")
     async with open_bank(tmp_path) as client:
         run_id = await client.start_flow("waiting")
         await until(lambda: world.paid)
@@ -167,6 +186,17 @@ async def test_a_function_that_outlasts_its_attempt_is_uncertain_until_it_return
         assert world.paid == ["slow"]
 
 
+async def test_a_late_failure_shows_that_a_cancelled_function_had_no_effect(tmp_path):
+    async with open_bank(tmp_path) as client:
+        run_id = await client.start_flow("refused")
+        await until(lambda: world.paid)
+        await client.cancel(run_id, "slow_refusal")
+        await until(lambda: is_uncertain(client, run_id, "slow_refusal"))
+        world.may_return.set()
+        assert not (await until(lambda: finished(client, run_id))).notices
+        assert (await step_of(client, run_id, "slow_refusal")).status == "cancelled"
+
+
 async def test_a_function_that_returns_because_it_was_stopped_has_not_succeeded(tmp_path):
     async with open_bank(tmp_path, grace_ms=600_000) as client:
         run_id = await client.start_flow("stopping")
@@ -177,7 +207,9 @@ async def test_a_function_that_returns_because_it_was_stopped_has_not_succeeded(
         assert await inbox(client) == [("obedient", "possible_effect")]
 
 
-async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path):
+async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path, monkeypatch):
+    monkeypatch.setattr(app_wire, "CLOSED_SECONDS", 0)
+
     async def is_delayed():
         return [check.status for check in (await step_of(client, run_id, "slow")).children] == ["waiting"]
 
@@ -185,7 +217,10 @@ async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path):
         world.answers = [False]
         run_id = await client.start_flow("rechecking")
         await until(lambda: world.paid)
+        world.proxy.held = True
         world.proxy.cut()
+        await until(lambda: is_uncertain(client, run_id, "slow"))
+        world.proxy.release()
         await until(is_delayed)
         world.may_return.set()
         recording = await read_recording(client, await until(lambda: finished(client, run_id)))
