@@ -131,8 +131,8 @@ class ClientCall:
                     data = self._encode([request])
                     await self._open()
                     await self._write(data, end=True)
-        except Exception as error:
-            self._finish(self._translate(unwrap(error)))
+        except* Exception as group:  # While the channel closes, an error may be grouped with a cancellation.
+            self._finish(self._translate(unwrap(group)))
 
     async def _open(self) -> None:
         """Queue the headers, as soon as the server allows another stream."""

@@ -651,3 +651,19 @@ async def test_a_stopping_server_is_not_serving() -> None:
     async with pair(health=health):
         assert health._states[""]
     assert not health._states[""]
+
+
+async def test_a_failure_to_send_does_not_escape_from_a_closing_channel() -> None:
+    failed = trio.Event()
+
+    async def requests() -> AsyncGenerator[Any, None]:
+        yield graft_pb2.BundlePiece(data=b"first")
+        try:
+            await trio.sleep_forever()
+        finally:
+            failed.set()
+            raise ConnectionError("Connection lost")
+
+    async with pair() as (_, channel), channel.stream("Workflows", "SendBundle", requests()) as replies:
+        await anext(replies)
+    assert failed.is_set()
