@@ -358,7 +358,9 @@ class WorkerState:
             self.unclaimed[attempt] = None
             self.reclaim()
             return
-        self.remember_ended(attempt.identity, late_result)
+        # Every new stream repeats these. After a commit, only a restored store needs to learn of the end.
+        is_committed = was_reported and attempt.terms is not None
+        self.remember_ended(attempt.identity, None if is_committed else late_result)
         if not (was_reported and is_verdict):
             self.report_ended([attempt.identity])
 

@@ -223,8 +223,8 @@ class Session:
         self._state.sessions.append(self)
         for report in self._state.abandoned.values():
             self.send(report)
-        self._state.report_ended(self._state.ended)
         self._state.reclaim()
+        self._state.report_ended(self._state.ended)
         if self._state.is_leaving:
             self.send(app_wire.Leave())
         self.send(app_wire.Alive(trio.current_time()))

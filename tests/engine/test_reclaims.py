@@ -83,7 +83,8 @@ def test_a_detached_attempt_keeps_its_pool_for_exactly_the_grace_period(is_pause
     site.timers(GRACE_MS - 100)
     assert (site.work.reason, site.rival.status) == (DETACHED, "queued")
     site.timers(100)
-    assert (site.work.status, site.rival.status) == ("queued", "running")
+    assert site.work.lost == 1
+    assert {site.work.status, site.rival.status} == {"queued", "running"}
     assert site.reclaim() == ENDED
 
 

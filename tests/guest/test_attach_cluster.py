@@ -110,7 +110,9 @@ async def test_a_member_without_a_quorum_releases_its_workers(tmp_path):
         assert world.events == ["started"]
 
 
-@pytest.mark.parametrize("is_graceful", [True, False], ids=["stopped", "killed"])
+@pytest.mark.parametrize(
+    "is_graceful", [True, pytest.param(False, marks=pytest.mark.release)], ids=["stopped", "killed"]
+)
 async def test_a_running_step_survives_the_restart_of_the_only_server(tmp_path, is_graceful):
     field = Field(tmp_path, ["a"])
     async with open_workers(app, tmp_path) as workers:

@@ -124,8 +124,10 @@ async def test_running_steps_survive_more_dropped_connections_than_max_lost(open
         assert [await result_of(site.client, run_id) for run_id in runs] == [1, 1, 1]
         assert world.events.count("start") == 3
         await until(lambda: not state.unsettled)
+        assert not any(state.ended.values()), "every new stream would repeat the committed result"
 
 
+@pytest.mark.release
 async def test_files_chunks_and_logs_wait_for_the_next_connection(open_site, monkeypatch):
     monkeypatch.setattr(files, "KEEP_SECONDS", -10)
     monkeypatch.setattr(attachment, "KEEP_SECONDS", 0.02)
@@ -174,6 +176,7 @@ async def test_a_late_outcome_resolves_an_uncertain_step(open_site, ending, resu
         assert (world.events, list(await site.client.inbox())) == (["start", "end"], [])
 
 
+@pytest.mark.release
 async def test_a_workers_own_slots_do_not_attract_a_copy_of_its_lost_attempt(open_site):
     async with open_site(grace=app_wire.SILENCE_SECONDS) as site:
         run_id = await site.start()
@@ -186,6 +189,7 @@ async def test_a_workers_own_slots_do_not_attract_a_copy_of_its_lost_attempt(ope
         assert world.events == ["start", "end"]
 
 
+@pytest.mark.release
 async def test_a_step_moves_after_the_short_wait_and_its_old_attempt_is_refused(open_site):
     async with open_site(closed=0.05) as site:
         run_id = await site.start()
@@ -198,6 +202,7 @@ async def test_a_step_moves_after_the_short_wait_and_its_old_attempt_is_refused(
         assert await result_of(site.client, run_id) == 1
 
 
+@pytest.mark.release
 async def test_a_step_with_a_pool_waits_for_the_whole_grace_period(open_site):
     async with open_site(closed=0) as site:
         run_id = await site.start(MUTEX)
@@ -205,7 +210,7 @@ async def test_a_step_with_a_pool_waits_for_the_whole_grace_period(open_site):
         await site.wait_for(run_id, reason=DETACHED)
 
 
-@pytest.mark.parametrize("is_one_way", [False, True])
+@pytest.mark.parametrize("is_one_way", [pytest.param(False, marks=pytest.mark.release), True])
 async def test_a_mutex_has_one_holder_in_a_partition(open_site, is_one_way):
     async with open_site(grace=app_wire.SILENCE_SECONDS) as site:
         await site.start(MUTEX)
@@ -232,6 +237,7 @@ async def test_a_step_that_is_cancelled_while_detached_keeps_its_mutex_until_it_
         await until(lambda: world.events == ["start", "end", "start"])
 
 
+@pytest.mark.release
 async def test_a_timeout_keeps_running_without_a_connection(open_site):
     async with open_site() as site:
         run_id = await site.start({"timeout": "300ms"})
@@ -242,6 +248,7 @@ async def test_a_timeout_keeps_running_without_a_connection(open_site):
         assert (await step_of(site.client, run_id, "work")).status == "timed_out"
 
 
+@pytest.mark.release
 async def test_a_pending_cache_lookup_is_a_miss(open_site, monkeypatch):
     handle = WorkerConnection._handle_report
 
@@ -257,6 +264,7 @@ async def test_a_pending_cache_lookup_is_a_miss(open_site, monkeypatch):
         assert await result_of(site.client, await site.start({"cache": {"ttl": "1h", "key": ["inputs"]}})) == 1
 
 
+@pytest.mark.release
 async def test_an_attempt_with_an_invalid_report_is_not_reclaimed(open_site):
     async with open_site() as site:
         await site.start()
