@@ -46,7 +46,7 @@ MAX_RESETS: Final = 5  # of streams that carry one outcome; a proxy also resets 
 FENCED: Final = (
     "The step %s in run %s is cancelled, because it has a pool, a key or an undo, and no member has responded for %g s."
 )
-RESET: Final = "The stream was reset while it carried the result of the step %s in run %s. If that recurs, %s."
+RESET: Final = "The stream was reset while it carried the result of the step %s in run %s. Note that %s."
 
 ABANDONED: Final = (
     "The step %s in run %s was stopped, but its function has not returned. Until it does, it occupies a slot, and its "
