@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import trio
 from attrs import Factory, define
@@ -32,9 +32,6 @@ from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire, wire
 from graft.worker.logs.store import StepLog
 from graft.worker.worker import Worker
-
-if TYPE_CHECKING:
-    from graft.guest.session import Session
 
 logger = logging.getLogger("graft.app")
 
@@ -56,18 +53,39 @@ ABANDONED: Final = (
 Identity = tuple[StepKey, int]  # a step and the fencing token that the attempt started with
 
 
+class MemberStream(Protocol):
+    """A stream to a member: see `graft.guest.session`."""
+
+    confirmed_at: float
+    registered: trio.Event
+    released: trio.Event
+
+    @property
+    def unsent_bytes(self) -> int: ...
+
+    def send(self, message: wire.Message) -> None: ...
+
+    def send_outcome(self, attempt: ReceivedAttempt) -> None: ...
+
+    def reclaim(self, attempt: ReceivedAttempt) -> None: ...
+
+    def download_inputs(self, attempt: ReceivedAttempt, missing: str) -> None: ...
+
+    def say_goodbye(self) -> None: ...
+
+
 @define(eq=False)
 class ReceivedAttempt:
     """An attempt that is running or unsettled."""
 
-    session: Session | None  # the stream on which a member waits for its outcome
+    session: MemberStream | None  # the stream on which a member waits for its outcome
     number: int  # on that stream
     assignment: Assignment
     terms: app_wire.Terms | None
     inputs: set[str]  # the hashes of the stored files that it may read
     large_values: Iterable[str]  # those of them that are values
     started_at: float  # Unix time
-    confirmed_at: float = 0.0  # the `Session.confirmed_at` of its previous stream
+    confirmed_at: float = 0.0  # the `MemberStream.confirmed_at` of its previous stream
     epoch: int = 0  # the number of requests to reclaim it
     resets: int = 0  # the number of streams that were reset while they carried its outcome
     result: Outcome | None = None  # how its code has ended
@@ -149,7 +167,7 @@ class ReceivedAttempt:
         self.session = None
         self.answer_lookup(None)
 
-    def resume(self, session: Session, number: int, recorded_chunks: int) -> None:
+    def resume(self, session: MemberStream, number: int, recorded_chunks: int) -> None:
         """Continue on another stream, and send the reports that the cluster may lack."""
         self.session = session
         self.number = number
@@ -222,7 +240,7 @@ class WorkerState:
     release: AppRelease
     worker: Worker
     files: WorkerFiles
-    sessions: list[Session] = Factory(list)  # the open ones, the newest last
+    sessions: list[MemberStream] = Factory(list)  # the open ones, the newest last
     running: dict[Identity, ReceivedAttempt] = Factory(dict)
     unsettled: dict[Identity, ReceivedAttempt] = Factory(dict)
     unclaimed: dict[ReceivedAttempt, None] = Factory(dict)  # the unsettled attempts that no session is handling

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -15,8 +15,13 @@ from graft.plan.hooks import flow_of
 from graft.worker import Assignment, Outcome, Settle
 from graft.worker.hosts.exchange import SentAttempt
 
-if TYPE_CHECKING:
-    from graft.dispatch.apps.connection import WorkerConnection
+
+class AttemptHolder(Protocol):
+    """The worker that has an attempt: see `graft.dispatch.apps.connection`."""
+
+    def cancel(self, attempt: AppAttempt) -> None: ...
+
+    def close(self, reason: str) -> None: ...
 
 
 class AppAttempt(SentAttempt):
@@ -26,7 +31,7 @@ class AppAttempt(SentAttempt):
         super().__init__(assignment, settle)
         self.kind = kind_of(assignment)
         self.flow = flow_of(assignment.flow)
-        self.worker: WorkerConnection | None = None
+        self.worker: AttemptHolder | None = None
         self.custody: Custody | None = None  # set if its worker can reclaim it
         self.is_exclusive = False  # see `graft.engine.reclaims.is_exclusive`
         self.may_start = assignment.node.effect != "once"  # or else, once its worker's claim is committed
