@@ -84,8 +84,9 @@ class StartStream:
     @property
     def is_open(self) -> bool:
         """False also after GOAWAY, so that steady starts do not keep a proxy's old process alive."""
-        is_retired = self._stream is not None and self._stream.protocol.going_away.is_set()
-        return not (self._is_closed or is_retired)
+        if self._is_closed:
+            return False
+        return self._stream is None or not self._stream.protocol.going_away.is_set()
 
     def accepts(self, request: pb.StartRequest) -> bool:
         """Return whether the request can use the stream. Replies are matched by run id, so it must be unique."""
