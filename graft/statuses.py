@@ -119,6 +119,7 @@ CHECK_VERDICT_PREFIX: Final = "its check says "  # followed by the verdict
 CHECK_INCONCLUSIVE: Final = "its check cannot tell whether it happened"
 CHECK_DELAYED: Final = "no effect was found yet, but the request may still be in progress"
 CONFIRMED_EARLIER: Final = "it took effect in an earlier generation of the run"
+RECLAIMED: Final = "its worker has reconnected"
 LATE_RESULT: Final = "its worker reported the result late"
 POSSIBLE_EFFECT: Final = "possible_effect"  # the kind of notice for a finished `once` step without a result
 UNUSED_RESULT: Final = "unused_result"  # the kind of notice for one that is known to have taken effect

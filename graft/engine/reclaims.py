@@ -24,10 +24,9 @@ from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
 from graft.plan.apps import release_of
-from graft.statuses import FINAL, LOST_MEMBER
+from graft.statuses import FINAL, LOST_MEMBER, RECLAIMED
 
 DETACHED: Final = "waiting for its worker to reconnect"
-RECLAIMED: Final = "its worker has reconnected"
 
 # The rejections of `ReclaimAttempt`.
 ENDED: Final = "the attempt has ended"

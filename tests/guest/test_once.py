@@ -12,6 +12,7 @@ from graft.app.analysis.recordings import read_recording
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.sim.flow.replay import RunReplayer
+from graft.statuses import CHECK_DELAYED
 from graft.worker.hosts import app_wire
 from tests.guest.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.network import open_proxy
@@ -207,11 +208,12 @@ async def test_a_function_that_returns_because_it_was_stopped_has_not_succeeded(
         assert await inbox(client) == [("obedient", "possible_effect")]
 
 
-async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_checked", [True, False])
+async def test_a_late_result_before_the_verdict_of_a_check_is_replayed(tmp_path, monkeypatch, is_checked):
     monkeypatch.setattr(app_wire, "CLOSED_SECONDS", 0)
 
     async def is_delayed():
-        return [check.status for check in (await step_of(client, run_id, "slow")).children] == ["waiting"]
+        return [check.reason for check in (await step_of(client, run_id, "slow")).children] == [CHECK_DELAYED]
 
     async with open_bank(tmp_path) as client:
         world.answers = [False]
@@ -220,9 +222,11 @@ async def test_a_late_result_during_the_delay_of_a_check_is_replayed(tmp_path, m
         world.proxy.held = True
         world.proxy.cut()
         await until(lambda: is_uncertain(client, run_id, "slow"))
-        world.proxy.release()
-        await until(is_delayed)
+        if is_checked:
+            world.proxy.release()
+            await until(is_delayed)
         world.may_return.set()
+        world.proxy.release()
         recording = await read_recording(client, await until(lambda: finished(client, run_id)))
     replayed = RunReplayer(recording).baseline
     assert (replayed.view.status, replayed.results["slow"]) == ("succeeded", "receipt")

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import graft
+from graft.app.analysis.recordings import read_recording
 from graft.dispatch.apps.connection import WorkerConnection
 from graft.engine.commands import AttemptSettled
 from graft.engine.reclaims import DETACHED
@@ -174,6 +175,8 @@ async def test_a_late_outcome_resolves_an_uncertain_step(open_site, ending, resu
         site.proxy.release()
         assert await result_of(site.client, run_id) == result
         assert (world.events, list(await site.client.inbox())) == (["start", "end"], [])
+        (attempt,) = (await read_recording(site.client, await site.client.get(run_id))).attempts["work"]
+        assert attempt.outcome.status != "lost", "a replay would wait for an operator"
 
 
 @pytest.mark.release

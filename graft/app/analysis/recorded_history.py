@@ -25,6 +25,7 @@ from graft.statuses import (
     LATE_RESULT,
     LOST_MEMBER,
     NEVER_STARTED,
+    RECLAIMED,
     STATUSES,
 )
 
@@ -62,7 +63,12 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
                     took[path] = end.at - start.at
             histories[path] = []
             histories.pop(path + CHECK, None)
-        histories[path].append(event)
+        checks = histories.get(path + CHECK, [])
+        preempts_check = event.reason == LATE_RESULT and checks and all(check.what != "running" for check in checks)
+        if event.reason == RECLAIMED or preempts_check:
+            _omit_loss(histories[path], checks)
+        if event.reason != RECLAIMED:
+            histories[path].append(event)
     for path in [path for path, events in histories.items() if events[0].reason == EARLIER_GENERATION]:
         histories[path] = _without_earlier_generation(histories[path], took.get(path, 0))
         histories[path + CHECK] = [
@@ -73,6 +79,15 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
         for path, events in histories.items()
         if events and _has_started(steps.get(checked_path(path, steps) or path))
     }
+
+
+def _omit_loss(events: list[EventView], checks: list[EventView]) -> None:
+    """Remove the loss of a step's latest attempt, and the checks since then, because its worker has returned."""
+    for index in reversed(range(len(events))):
+        if events[index].what in ("running", "cancelling"):
+            del events[index + 1 :]
+            checks[:] = [check for check in checks if check.seq < events[index].seq]
+            return
 
 
 def _without_earlier_generation(events: Sequence[EventView], took_ms: int) -> list[EventView]:
@@ -149,7 +164,7 @@ def _operation_kinds(history: Sequence[EventView], by_path: StepHistories) -> It
         for last, event in pairwise(changes):
             if needs_intervention(last) and (kind := _intervention_kind(event)) is not None:
                 yield event.seq, kind
-            elif event.reason == LATE_RESULT and last.reason != LATE_RESULT:
+            elif event.reason == LATE_RESULT and last.reason != LATE_RESULT and event.path.endswith(CHECK):
                 # A late result is replayed as a resolution, which needs the step's check to be cancelled first.
                 yield event.seq, "cancel"
 
