@@ -44,6 +44,8 @@ def holds_of(state: State, attempt: StartAttempt) -> list[Hold]:
 def check_holders(new: Collection[Hold], existing: Collection[Hold]) -> None:
     """Check that the holds of a new attempt exceed no limit."""
     for hold in new:
-        holders = {other.owner: other.units for other in existing if other.resource == hold.resource}
-        if hold.limit and hold.owner not in holders:
-            assert sum(holders.values()) + hold.units <= hold.limit, f"{hold} is granted next to {list(holders)}"
+        holders = {other.owner: other for other in (*existing, hold) if other.resource == hold.resource}.values()
+        # Holders may declare different limits, and any of them may have been the last to acquire a key.
+        limit = max(other.limit for other in holders)
+        used = sum(other.units for other in holders)
+        assert not hold.limit or used <= limit, f"{hold.resource} has too many holders: {list(holders)}"
