@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from graft.storage import LOCK, read_lock_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.release
@@ -80,3 +81,12 @@ def test_a_fork_does_not_keep_the_connection_of_a_killed_worker_open(project):
         other = project.worker("shop:app")
         assert result(project) == other.pid
         assert "was disconnected: its connection closed" in project.read(".graft/holder.log")
+
+
+def test_a_running_step_survives_a_killed_daemon(project):
+    worker = start(project, "wait")
+    os.kill(read_lock_owner(project.directory / ".graft" / LOCK).pid, signal.SIGKILL)
+    worker.see("is attached to")
+    project.write("go", "")
+    assert result(project) == worker.pid
+    assert project.read("notes") == "started\n"
