@@ -166,7 +166,8 @@ GENERATION_BITS: Final = 32  # the position of the generation in a fencing token
 
 TIMEOUT_TITLE: Final = "total_timeout was over"
 LOST_WORKER_RULES: Final = 11
-"""From these rules on, a step that parks after losing the workers of its app keeps the error that names the last."""
+"""From these rules on, a step that parks after losing the workers of its app keeps the error that names the last.
+An attempt whose child process has died counts as ended, since its worker has seen that."""
 
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
 
@@ -526,11 +527,11 @@ def settle(s: State, step: Step | None, command: AttemptSettled) -> str | None:
     release(s, step)
     step.awaits_claim = False
     step.due = 0
-    if step.release and s.node_of(step).effect == "once" and not _may_still_run(command):
+    if step.release and s.node_of(step).effect == "once" and not _may_still_run(s, command):
         step.orphan = 0
     if command.thread:
         threads.record(s, step, command.thread)
-    if not _may_still_run(command):
+    if not _may_still_run(s, command):
         step.custody = None
     _store_artifacts(s, step, command.artifacts)
     _store_exception(s, step, command)
@@ -577,8 +578,10 @@ def _store_exception(s: State, step: Step, command: AttemptSettled) -> None:
         s.write("values", value_key(*key_of(step), RAISED), command.value)
 
 
-def _may_still_run(command: AttemptSettled) -> bool:
+def _may_still_run(s: State, command: AttemptSettled) -> bool:
     """Return whether an attempt on an app's worker was given up without that worker's word."""
+    if command.error is not None and _is_host_loss(s, command.error) and s.meta.rules >= LOST_WORKER_RULES:
+        return False
     return command.status == "lost" and (command.error is None or command.error.type == LOST_MEMBER)
 
 

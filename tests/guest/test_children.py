@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 import graft
-from tests.guest.harness import Project, owner_of
+from tests.guest.harness import Project, kill_owner, owner_of
 from tests.support.processes import kill_marked, marked
 from tests.support.waiting import until_sync
 
@@ -350,6 +350,16 @@ def test_a_signal_to_all_processes_drains_the_children(site):
     assert not site.leftovers(run)
     site.work()
     assert run.result() == child
+
+
+@pytest.mark.release
+def test_a_task_in_a_child_outlives_the_daemon(site):
+    site.work("--processes", "1")
+    run = site.submit_and_wait_for_task("held")
+    kill_owner(site.data)
+    site.parent.see("is attached to")
+    site.write(f"{run.id}.go", "")
+    assert [run.result()] == site.pids(run.id)
 
 
 @pytest.mark.release
