@@ -83,7 +83,7 @@ from graft.plan.migration import align_plan, compare_plans, nodes_to_rerun
 from graft.plan.records import AffinityRule
 from graft.plan.state import apply_reducers
 from graft.sim.engine.effects import EffectModel
-from graft.statuses import APPROVAL, FINAL, ORPHAN_STOPPED
+from graft.statuses import APPROVAL, FINAL, ORPHAN_STOPPED, RECLAIMED
 
 Stored = dict[tuple[str, bytes], bytes]
 
@@ -342,7 +342,7 @@ class EngineHarness:
                 reported, reason, attempt = self.last_events[key]
                 assert reported == step.status, f"{step} was reported as {reported}"
                 # The loss and the return of a connection change the reason without an event.
-                has_lost_stream = step.reason in (reclaims.DETACHED, reclaims.RECLAIMED)
+                has_lost_stream = step.reason in (reclaims.DETACHED, RECLAIMED)
                 if step.status not in FINAL and not (state.is_stranded(step) or has_lost_stream):
                     assert (reason, attempt) == (step.reason, step.attempt), (
                         f"{step} was reported with {reason} {attempt}"

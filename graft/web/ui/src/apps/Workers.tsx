@@ -15,7 +15,9 @@ const COLUMNS: Column<Schemas["WorkerView"]>[] = [
           {worker.hostname}:{worker.pid}
         </strong>
         {worker.is_leaving && <Badge tone="warning">Draining</Badge>}
-        {Boolean(worker.abandoned_threads) && <Badge tone="warning">Abandoned threads: {worker.abandoned_threads}</Badge>}
+        {Boolean(worker.abandoned_threads) && (
+          <Badge tone="warning">Abandoned threads: {worker.abandoned_threads}</Badge>
+        )}
       </div>
     ),
   },
