@@ -1,10 +1,13 @@
 """Attempts that are detached from their member, and reclaimed by their worker or lost."""
 
+from types import SimpleNamespace
+
 import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
 from graft.engine import commands as c
+from graft.engine.driver.engine_time import EngineTime
 from graft.engine.effects import StartAttempt
 from graft.engine.reclaims import DETACHED, ENDED, NOT_YET
 from graft.plan import DeclaredPool, ErrorRecord
@@ -160,3 +163,27 @@ def test_an_uncertain_step_is_reclaimed_after_an_inconclusive_check():
     site.submit(c.AttemptSettled(*check.key, check.token, "skipped"))
     assert site.reclaim() is None
     assert site.work.status == "running"
+
+
+def test_the_grace_period_excludes_time_without_a_leader():
+    site = Site()
+    site.disconnect()
+    elapsed = 0
+    start = site.state.meta.wall
+    clock = SimpleNamespace(monotonic=lambda: elapsed, boottime=lambda: elapsed, wall=lambda: start + 1000 * elapsed)
+    time = EngineTime(site.engine, clock)
+
+    def is_detached_after(seconds):
+        nonlocal elapsed
+        elapsed += seconds
+        site.apply(site.engine.timers_due(**time.stamp()))
+        return site.work.reason == DETACHED
+
+    time.start_term()
+    assert is_detached_after(10)
+    time.end_term()
+    elapsed += 3600
+    time.start_term()
+    assert is_detached_after(4)
+    assert not is_detached_after(1)
+    assert site.work.lost == 1

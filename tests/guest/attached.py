@@ -102,15 +102,15 @@ class Standalone:
 
 
 @asynccontextmanager
-async def open_standalone(directory):
-    """Serve an embedded engine on loopback."""
+async def open_standalone(directory, listen="127.0.0.1:0"):
+    """Serve an embedded engine, by default on loopback."""
     async with open_embedded(directory / "data") as engine:
         services = {
             "Workflows": {**workflow_handlers(LocalService(engine)), "Attach": partial(attach, engine.apps, engine)},
             "Cluster": cluster_handlers(SingleMember(engine)),
         }
         async with (
-            open_server(services, listen=["127.0.0.1:0"], limits=QUICK) as server,
+            open_server(services, listen=[listen], limits=QUICK) as server,
             Client(server.addresses[0]) as client,
         ):
             yield Standalone(engine, server.addresses[0], client)

@@ -1,6 +1,7 @@
 """A real worker whose connection drops while its steps run."""
 
 from contextlib import asynccontextmanager
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
 import pytest
@@ -91,12 +92,16 @@ class Site:
         await until(lambda: not self.worker.attachment._state.running)
 
 
+@pytest.fixture(autouse=True)
+def reset_world():
+    vars(world).update(events=[], go=trio.Event(), may_stop=trio.Event())
+    world.may_stop.set()
+
+
 @pytest.fixture
 def open_site(tmp_path, monkeypatch):
     @asynccontextmanager
     async def open_site(grace=3600, closed=3600):
-        vars(world).update(events=[], go=trio.Event(), may_stop=trio.Event())
-        world.may_stop.set()
         monkeypatch.setattr(app_wire, "CLOSED_SECONDS", closed)
         async with (
             open_standalone(tmp_path) as member,
@@ -203,6 +208,36 @@ async def test_a_step_moves_after_the_short_wait_and_its_old_attempt_is_refused(
         await until(lambda: "end" in world.events)
         world.go.set()
         assert await result_of(site.client, run_id) == 1
+
+
+async def test_a_dead_workers_steps_move_at_once_on_a_local_socket_unless_they_are_exclusive(tmp_path, monkeypatch):
+    monkeypatch.setattr(app_wire, "CLOSED_SECONDS", 3600)
+    with TemporaryDirectory() as sockets:  # `tmp_path` can be too long for a socket.
+        async with (
+            open_standalone(tmp_path, f"unix:{sockets}/socket") as member,
+            open_workers(app, tmp_path) as workers,
+        ):
+            member.engine.apps.grace_seconds = 3600
+            site = Site(member, None, workers, await workers.start(member.connect()))
+            plain = await site.start()
+            exclusive = await site.start(MUTEX)
+            await until(lambda: len(world.events) == 2)
+            await site.worker.kill()
+            world.go.set()
+            await workers.start(member.connect())
+            assert await result_of(site.client, plain) == 1
+            await site.wait_for(exclusive, reason=DETACHED)
+            assert world.events.count("start") == 3
+
+
+async def test_the_inbox_dates_an_uncertain_step_from_its_loss(open_site):
+    async with open_site(closed=0.2) as site:
+        run_id = await site.start(ONCE)
+        await site.disconnect()
+        (item,) = await until(site.client.inbox)
+        (step,) = (step for step in site.member.engine.host.engine.state.steps.values() if step.status == "uncertain")
+        assert item.run_id == run_id
+        assert item.since > step.started_wall + 100
 
 
 @pytest.mark.release

@@ -123,8 +123,7 @@ def paused_firings(view: StateView) -> Iterator[InboxItem]:
 def _parked_items(
     view: StateView, values: Values, paths: Paths, run: Run, steps: Iterable[Step]
 ) -> Iterator[tuple[Step, InboxItem]]:
-    """Yield a run's parked steps with their items. Each dates from its parking, if that is a recent event."""
-    undated = {(step.scope, step.ordinal, step.status): step for step in steps}
+    """Yield a run's parked steps with their items."""
 
     def item(step: Step, since: int) -> InboxItem:
         path = paths.path(run.no, step.scope, step.ordinal)
@@ -148,14 +147,33 @@ def _parked_items(
             reason = whole
         return InboxItem(run.id, run.name, path, "parked", reason, since, parks_run=parks_run)
 
+    for step, since in _date_steps(view, run, steps):
+        yield step, item(step, since)
+
+
+def _uncertain_items(
+    view: StateView, values: Values, paths: Paths, run: Run, steps: Iterable[Step]
+) -> Iterator[InboxItem]:
+    for step, since in _date_steps(view, run, steps):
+        scope = values.scope(run.no, step.scope)
+        returns = ""
+        if scope.of == NONE:  # An undo has no result.
+            returns = expected_result(values.graph(scope).block, paths.node(scope, step.ordinal))
+        path = paths.path(run.no, step.scope, step.ordinal)
+        yield InboxItem(run.id, run.name, path, "doubt", step_reason(view, step), since, returns=returns)
+
+
+def _date_steps(view: StateView, run: Run, steps: Iterable[Step]) -> Iterator[tuple[Step, int]]:
+    """Yield each step with the time at which it got its status, or with its start if that is not a recent event."""
+    undated = {(step.scope, step.ordinal, step.status): step for step in steps}
     for batch in islice(view.history_before(run, END_CURSOR), MAX_RECENT_BATCHES):
         for event in batch.events:
             if (step := undated.pop((event.scope, event.ordinal, event.kind), None)) is not None:
-                yield step, item(step, batch.wall)
+                yield step, batch.wall
         if not undated:
             return
     for step in undated.values():
-        yield step, item(step, step.started_wall)
+        yield step, step.started_wall
 
 
 def _explain_worker_loss(items: list[InboxItem]) -> Iterator[InboxItem]:
@@ -212,6 +230,7 @@ def waiting_steps(
     meta = view.meta()
     offset = meta.clock_offset
     stranded = defaultdict[tuple[int, str], list[Step]](list)
+    uncertain = defaultdict[int, list[Step]](list)
     parked = defaultdict[int, list[Step]](list)
     for step in steps:
         if step.status not in BLOCKED:
@@ -255,12 +274,11 @@ def waiting_steps(
         elif step.status == "uncertain" and step.child != NONE and values.scope(run.no, step.child).status != "ended":
             continue  # its check is still running
         elif step.status == "uncertain":
-            scope, reason, returns = values.scope(run.no, step.scope), step_reason(view, step), ""
-            if scope.of == NONE:  # an undo has no result
-                returns = expected_result(values.graph(scope).block, paths.node(scope, step.ordinal))
-            yield InboxItem(run.id, run.name, paths.path(*key), "doubt", reason, step.started_wall, returns=returns)
+            uncertain[run.no].append(step)
         elif State.is_parked(step):
             parked[run.no].append(step)
+    for no, group in uncertain.items():
+        yield from _uncertain_items(view, values, paths, values.run(no), group)
     by_lost_worker = defaultdict[tuple[str, str], list[InboxItem]](list)
     for no, group in parked.items():
         for step, item in _parked_items(view, values, paths, values.run(no), group):
