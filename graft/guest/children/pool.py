@@ -80,7 +80,7 @@ class ChildPool:
                     starting.start_soon(nursery.start, self._keep_child, supervisor, nursery)
             task_status.started()
 
-    async def _keep_child(
+    async def _keep_child(  # noqa: ASYNC114 - not started by a context manager
         self, supervisor: SupervisorClient, nursery: trio.Nursery, task_status: trio.TaskStatus[None]
     ) -> None:
         """Start a child, and replace it whenever it exits."""
