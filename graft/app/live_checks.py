@@ -121,6 +121,8 @@ def summarize_checks(checks: Sequence[RunCheck]) -> LiveReport:
 def _cause(error: ErrorRecord) -> list[str]:
     """Return an error's message without the parts that vary by run. This affects only how runs are grouped.
 
-    A divergence names the recorded call and the new one, with their arguments, and then the values that differ.
+    A divergence names the values that differ, and then the recorded call and the new one, with their arguments.
+    A worker of version 0.4 names the values last.
     """
-    return re.sub(r"\(.*?\) at ", " at ", error.title).split("; ")[:2]
+    message = re.sub(r"(?<=its history: ).*?; (?=earlier, |the release [^;]* called )", "", error.title)
+    return re.sub(r"\(.*?\) at ", " at ", message).split("; ")[:2]

@@ -8,6 +8,10 @@ from types import ModuleType
 
 import pytest
 
+from graft.api.inspection import INCOMPATIBLE, RunCheck
+from graft.app.live_checks import summarize_checks
+from graft.async_flows.replay.divergence import describe_mismatch
+from graft.plan import ErrorRecord
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.support.background import background_server
@@ -166,3 +170,15 @@ def test_runs_that_a_library_upgrade_breaks_are_found_before_and_after_they_park
     (item,) = map(json.loads, graft("inbox", "--json").out.splitlines())
     assert item["kind"] == "parked"
     assert datetime.fromisoformat(item["since"]) - datetime.fromisoformat(run["started_at"]) >= timedelta(hours=1)
+
+
+def test_runs_of_another_release_are_grouped_by_call_and_not_by_value():
+    checks = []
+    for run_id, task in [("r1", "save"), ("r2", "save"), ("r3", "send")]:
+        message = describe_mismatch(
+            f'`name` was "{run_id}", and is now "x"',
+            f'the release v1 called {task}(name="{run_id}") at blog.py:9',
+            f'the release v2 calls {task}(name="x") at blog.py:9',
+        )
+        checks.append(RunCheck(run_id, INCOMPATIBLE, ErrorRecord("diverged", message, "")))
+    assert [problem.run_ids for problem in summarize_checks(checks).problems] == [("r1", "r2"), ("r3",)]
