@@ -64,12 +64,11 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
             histories[path] = []
             histories.pop(path + CHECK, None)
         checks = histories.get(path + CHECK, [])
-        preempts_check = event.reason == LATE_RESULT and checks and all(check.what != "running" for check in checks)
-        if event.reason == RECLAIMED or preempts_check:
+        if event.reason == RECLAIMED or (event.reason == LATE_RESULT and _is_preempted(checks)):
             _omit_loss(histories[path], checks)
         if event.reason != RECLAIMED:
             histories[path].append(event)
-    for path in [path for path, events in histories.items() if events[0].reason == EARLIER_GENERATION]:
+    for path in [path for path, events in histories.items() if events and events[0].reason == EARLIER_GENERATION]:
         histories[path] = _without_earlier_generation(histories[path], took.get(path, 0))
         histories[path + CHECK] = [
             entry for entry in histories.get(path + CHECK, ()) if entry.seq > histories[path][0].seq
@@ -79,6 +78,16 @@ def step_histories(history: Sequence[EventView], steps: Mapping[str, StepView]) 
         for path, events in histories.items()
         if events and _has_started(steps.get(checked_path(path, steps) or path))
     }
+
+
+def _is_preempted(checks: Sequence[EventView]) -> bool:
+    """Return whether a late result arrived before a step's check had started, or while it was running.
+
+    A running check may still return a verdict. The engine ignored that verdict, so a replay must not follow it.
+    """
+    if any(check.what == "cancelling" and check.reason == LATE_RESULT for check in checks):
+        return True
+    return bool(checks) and all(check.what != "running" for check in checks)
 
 
 def _omit_loss(events: list[EventView], checks: list[EventView]) -> None:
