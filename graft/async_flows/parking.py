@@ -1,4 +1,4 @@
-"""What an execution observes so that an exception can park its run (`graft.engine.operations.parking`).
+"""The observations of an execution that let an exception park its run (`graft.engine.operations.parking`).
 
 An exception unwinds the function as in any Python program, since nothing tells in advance whether it will be caught.
 That may take several events, because branches are cancelled and `finally` blocks await steps. The engine later rewinds

@@ -287,7 +287,7 @@ class Notice(NamedTuple):
 
 
 class Shelving(NamedTuple):
-    """What was recorded when a run left memory, and is reverted when it wakes (`graft.engine.backlog.moves`)."""
+    """The bookkeeping for a run that has left memory, which waking reverts (`graft.engine.backlog.moves`)."""
 
     # The `Lane.kind` of its first lane.
     kind: str
@@ -955,7 +955,7 @@ class RunCounts(NamedRecord):
 
 
 LANE_KINDS: Final = ("slot", "key", "delay", "retry", "run", "message", "timer")
-"""What a shelved run can wait for. `slot` includes a worker and a pool."""
+"""The kinds of wait of a shelved run. `slot` includes a worker and a pool."""
 
 
 class Lane(NamedRecord):

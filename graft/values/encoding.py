@@ -149,7 +149,7 @@ class Encoder:
         self.run_time_classes: dict[type, None] = {}  # those of the values so far, which no name identifies
         self.warnings: dict[str, None] = {}  # about what the values so far may lose
         self.is_exact = False  # whether the last value was stored exactly
-        # Whether to store a subclass of `list` or `dict` as that type. Whoever sets it must report the `warnings`.
+        # Whether to store a subclass of `list` or `dict` as that type. The caller must then report the `warnings`.
         self.converts_containers = False
 
     def encode(self, value: Any) -> Any:

@@ -14,7 +14,7 @@ ERROR_OPTIONS: Final = ("on_error", "fail_on")
 
 
 class ErrorPolicy(NamedTuple):
-    """What an uncaught exception does to the run of an async flow."""
+    """The effect of an uncaught exception on the run of an async flow."""
 
     parks: bool
     # The classes that fail the run even so.

@@ -59,7 +59,7 @@ class Queue(NamedTuple):
 
 
 class Placed(NamedTuple):
-    """Where a waiting run is tracked: in these windows, or else among the idle runs of its flow."""
+    """The location of a waiting run: in these windows, or else among the idle runs of its flow."""
 
     flow: str
     queues: tuple[Queue, ...]

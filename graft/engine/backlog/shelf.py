@@ -37,7 +37,7 @@ class ReadFailed(Exception):
 
 
 class Unwritten(NamedTuple):
-    """What a shelved run had in memory, which is kept until the next drain has encoded it."""
+    """The in-memory state of a shelved run, which is kept until the next drain has encoded it."""
 
     run: Run
     records: list[Scope | Step]

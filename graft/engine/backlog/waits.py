@@ -1,4 +1,4 @@
-"""What a run waits for, if it does nothing else."""
+"""The waits of a run that does nothing else."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ CANCELLING_LANES: Final = "cancelling"
 
 @frozen
 class Selection:
-    """What a query requires of an unfinished run. A run that meets it may still not match.
+    """A necessary condition of a query for an unfinished run. A run that meets it may still not match.
 
     Attributes:
         topics: It is in memory with one of these, or else shelved in a lane of one of the `lane_kinds`.

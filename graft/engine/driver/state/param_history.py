@@ -1,4 +1,4 @@
-"""What the worker of an app needs to know about a stored param that its flow lacks.
+"""The history of a stored param, for the worker of an app whose flow lacks it.
 
 The flow may predate the param, or have dropped it. The order of releases does not tell which, because a rollback ships
 old code under a new id. So the worker compares its flow's params with those that the flow had *before* that param
