@@ -390,7 +390,7 @@ class Engine:
         elif step.due == when and step.is_finishing:
             steps.stop_finishing(s, step)
         elif step.due == when and step.awaits_thread:
-            threads.release(s, step)
+            steps.end_hold(s, step)
         elif step.due == when and step.status == "backing_off":
             steps.enqueue(s, step)
         elif step.due == when and (step.status == "queued" or s.is_stranded(step)):

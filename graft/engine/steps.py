@@ -127,6 +127,8 @@ from graft.statuses import (
     REUSED,
     SLEEPING,
     STOPPED_OUTSIDE,
+    THREAD_LOST,
+    THREAD_RETURNED,
     UNCERTAIN_PREFIX,
 )
 
@@ -423,6 +425,21 @@ def _join_queue(s: State, step: Step) -> None:
     s.enter_queue(step)
     if s.meta.failovers and suspects.may_have_run(s, step):
         hold_suspect(s, step)
+
+
+def end_hold(s: State, step: Step, reason: str = THREAD_LOST) -> None:
+    """Queue a step that has waited for abandoned threads (`graft.engine.threads`)."""
+    s.edit(step)
+    step.threads = ()
+    enqueue(s, step, reason)
+
+
+def forget_thread(s: State, step: Step, marker: int) -> None:
+    """Remove a thread that has returned from a step, and queue that if it has waited for no other."""
+    s.edit(step)
+    step.threads = tuple(thread for thread in step.threads if thread != marker)
+    if step.awaits_thread and not step.threads:
+        end_hold(s, step, THREAD_RETURNED)
 
 
 def hold_suspect(s: State, step: Step) -> None:

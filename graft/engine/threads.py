@@ -16,12 +16,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.engine import steps
 from graft.engine.commands import AttemptId
 from graft.engine.records import Step, attempt_marker
 from graft.engine.state import State
 from graft.ids import StepKey
-from graft.statuses import AWAITS_THREAD, THREAD_LOST, THREAD_RETURNED
+from graft.statuses import AWAITS_THREAD
 
 THREAD_RULES: Final = 11
 """The rules from which retries and undos wait for abandoned threads."""
@@ -49,7 +48,7 @@ def record(s: State, step: Step, marker: int) -> None:
 def hold(s: State, step: Step) -> None:
     """Make a step wait instead of entering the queue."""
     s.move(step, "strand", AWAITS_THREAD)
-    renew(s, steps.key_of(step))
+    renew(s, (step.run, step.scope, step.ordinal))
 
 
 def renew(s: State, key: StepKey) -> None:
@@ -59,21 +58,6 @@ def renew(s: State, key: StepKey) -> None:
         s.edit(step)
         step.due = s.time_of(step.run) + RENEWAL_MS + step.thread_grace_ms
         s.set_timer(step.due, *key)
-
-
-def release(s: State, step: Step, reason: str = THREAD_LOST) -> None:
-    """Queue a held step."""
-    s.edit(step)
-    step.threads = ()
-    steps.enqueue(s, step, reason)
-
-
-def forget(s: State, step: Step, marker: int) -> None:
-    """Remove a thread that has returned from a step, and queue that if it has waited for no other."""
-    s.edit(step)
-    step.threads = tuple(thread for thread in step.threads if thread != marker)
-    if step.awaits_thread and not step.threads:
-        release(s, step, THREAD_RETURNED)
 
 
 def note_early_end(s: State, attempt: AttemptId) -> None:

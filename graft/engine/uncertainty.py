@@ -322,7 +322,7 @@ def confirm_ended(s: State, app: str, attempt: AttemptId) -> None:
             s.edit(step)
             step.inner_orphans = tuple(orphan for orphan in step.inner_orphans if orphan != marker)
         if marker in step.threads and _is_in_memory_everywhere(s, step):
-            threads.forget(s, step, marker)
+            steps.forget_thread(s, step, marker)
     threads.note_early_end(s, attempt)
     release(s, attempt.run, ENDED_ON_WORKER)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from graft.engine import calls, items, loops, scopes, shared_state, steps, threads, undo
+from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
 from graft.engine.operations import answers, handover, interaction, key_choice, peer_waits
@@ -63,7 +63,7 @@ def _retry_parked(s: State, run: Run, command: RetryRun) -> str | None:
     parked = [step for step in s.steps_of_run(run.no) if s.is_parked(step) and _is_named(step, command)]
     held = [step for step in s.steps_of_run(run.no) if step.awaits_thread and _is_named(step, command)]
     for step in held:
-        threads.release(s, step, command.note or REOPENED)
+        steps.end_hold(s, step, command.note or REOPENED)
     for step in parked:
         steps.renew(s, step, command.note or REOPENED)
     return None if parked or held else "no step of the run waits for a retry"
