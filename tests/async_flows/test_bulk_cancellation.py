@@ -11,6 +11,7 @@ from graft.app.bulk_cancellation import BulkCancellation, select_runs
 from graft.errors import Unreachable
 from graft.service.local import LocalService
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
+from tests.support.waiting import until
 
 # ruff: noqa: F811
 
@@ -42,16 +43,24 @@ async def parent():
         await graft.arun(job, id="replacement")
 
 
+async def until_waiting(service, run_id, text):
+    async def is_waiting():
+        return text in ((await service.summary(run_id)).waiting or "")
+
+    await until(is_waiting)
+
+
 async def test_only_previewed_runs_that_still_match_are_cancelled_despite_a_lost_connection(local, monkeypatch):
     monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 2)
     service = RemoteService(local.runs, user="ann")
     for run_id in "abcde":
         await local.start(job, run_id)
-    await local.quiet()
+        await until_waiting(service, run_id, "first")
     selection = await select_runs(service, RunQuery(where=parse_filter("'first' in waiting")))
     await local.start(job, "later")
     await local.runs.signal("d", "first")
-    await local.quiet()
+    await until_waiting(service, "later", "first")
+    await until_waiting(service, "d", "second")
 
     results = []
     cancellation = BulkCancellation(selection, "")
@@ -68,9 +77,9 @@ async def test_a_parent_is_cancelled_before_it_can_replace_its_child(local, monk
     monkeypatch.setattr(bulk_cancellation, "PAGE_SIZE", 1)
     service = RemoteService(local.runs, user="ann")
     await local.start(parent)
-    await local.quiet()
+    await until_waiting(service, "r", "child/")
     results = []
     await BulkCancellation(await select_runs(service, RunQuery()), "").cancel_all(service, results.append)
-    await local.quiet()
+    await until(lambda: local.runs.status("r") == local.runs.status("child") == "cancelled")
     assert [result.run_id for result in results] == ["r", "child"]
     assert [run.status for run in await service.list()] == ["cancelled"] * 2

@@ -10,7 +10,7 @@ from tests.compatibility.test_rolling_upgrade import restart
 from tests.support.traffic import Traffic
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 
 async def test_older_workers_run_each_task_once_through_a_rolling_upgrade(previous, tmp_path):

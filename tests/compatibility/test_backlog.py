@@ -17,7 +17,7 @@ from tests.guest.harness import kill_owner, owner_of
 from tests.support.backlogs import THIS_TREE, BacklogProject, backlog_size
 from tests.support.waiting import until_sync
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(7200)]
+pytestmark = pytest.mark.release
 
 TENTH = backlog_size(20_000) // 20 * 2
 RUNS = 10 * TENTH

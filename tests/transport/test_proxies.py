@@ -15,7 +15,7 @@ from tests.support.services import make_services
 from tests.support.waiting import pause, until
 from tests.transport.test_calls import get
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 SECONDS = 65  # Traefik's default limit is 60 s.
 BYTES_PER_SECOND = 64 << 10

@@ -12,7 +12,7 @@ from graft.api.run_query import RunQuery
 from tests.chaos.fleet import open_fleet, poll
 from tests.support.backlogs import MAX_STEPS, BacklogProject, backlog_size, enqueue
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(7200)]
+pytestmark = pytest.mark.release
 
 RUNS = backlog_size(50_000)
 

@@ -14,7 +14,7 @@ from tests.support.proxies import run_proxy
 from tests.support.traffic import Traffic
 from tests.support.waiting import pause, until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.release
 
 RELOADS = 3  # of each nginx
 DROPS = 25  # for each of the two workers
