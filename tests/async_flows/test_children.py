@@ -9,6 +9,7 @@ from graft import flow, signal
 from graft.errors import RunConflict, UsageError
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo, flaky, gated, revert
+from tests.support.waiting import until
 
 # ruff: noqa: F811
 
@@ -72,7 +73,7 @@ async def collects():
 @pytest.mark.parametrize("parent", [gathers, collects])
 async def test_siblings_that_were_cancelled_or_not_yet_awaited_are_retried_too(local, parent):
     await local.fail(parent)
-    await local.quiet()
+    await until(lambda: not any(node.member.host.engine.state.live_runs() for node in local.cluster.running))
     probe.open("fixed")
     await local.runs.retry("r")
     assert await local.result() == ["a", "b", "c"]
