@@ -451,6 +451,7 @@ class EngineSettings:
         Seconds(GRACE_SECONDS),
         "How long the running steps of an app wait for their worker to reconnect.",
         check=between(6, 3600, "s"),
+        kw_only=True,
     )
     max_result_size: Size = setting(
         Size(0),

@@ -324,7 +324,7 @@ class AttemptSettled(Command):
     is_in_doubt: Annotated[bool, Since(14)] = False  # the exception behind `error` shows a lost response
     has_committed: Annotated[bool, Since(14)] = False  # it failed after `graft.database` had committed
     thread: Annotated[int, Since(14)] = 0  # the `attempt_marker` of its function, if that is still running
-    grace_ms: Annotated[int, Since(14)] = 0  # it is lost only if its worker does not reclaim it within this time
+    reclaim_ms: Annotated[int, Since(14)] = 0  # it is lost only if its worker does not reclaim it within this time
 
 
 class AttemptId(NamedTuple):

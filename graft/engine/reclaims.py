@@ -48,7 +48,7 @@ def try_detach(s: State, step: Step, loss: AttemptSettled) -> bool:
     custody = step.custody
     if custody is None or loss.status != "lost" or loss.token != step.token or not step.member or step.awaits_claim:
         return False
-    grace_ms = custody.grace_ms if loss.error is None else loss.grace_ms
+    grace_ms = custody.grace_ms if loss.error is None else loss.reclaim_ms
     if not grace_ms:
         return False
     _release_slot(s, step)

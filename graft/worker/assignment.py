@@ -142,7 +142,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     is_in_doubt: bool = False  # the exception behind `error` shows a lost response
     has_committed: bool = False  # it failed after `graft.database` had committed
     thread: int = 0  # see `AttemptSettled`; set only on the member
-    grace_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
+    reclaim_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""

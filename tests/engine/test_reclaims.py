@@ -57,7 +57,7 @@ class Site(Shop):
 
     def disconnect(self, grace_ms=GRACE_MS):
         error = ErrorRecord(LOST_MEMBER, "its connection closed")
-        return self.submit(c.AttemptSettled(*self.first, "lost", error=error, grace_ms=grace_ms))
+        return self.submit(c.AttemptSettled(*self.first, "lost", error=error, reclaim_ms=grace_ms))
 
     def reclaim(self, epoch=1, **changes):
         command = c.ReclaimAttempt("shop", self.first, self.origin, epoch, "a", self.incarnations["a"])

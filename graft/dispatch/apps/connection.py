@@ -235,7 +235,7 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
                 self._settle(attempt, attempt.lost(NO_WORKER, f"{name} left before it started the step"))
             else:
                 outcome = attempt.lost(LOST_MEMBER, f"{name} was lost: {self.close_reason}")
-                self._settle(attempt, replace(outcome, grace_ms=self._grace_ms(attempt)))
+                self._settle(attempt, replace(outcome, reclaim_ms=self._grace_ms(attempt)))
         self.outbox.close()
 
     def _grace_ms(self, attempt: AppAttempt) -> int:

@@ -417,7 +417,7 @@ class Attempts:
             is_permanent=outcome.is_permanent,
             is_in_doubt=outcome.is_in_doubt,
             has_committed=outcome.has_committed,
-            grace_ms=outcome.grace_ms if status == "lost" else 0,
+            reclaim_ms=outcome.reclaim_ms if status == "lost" else 0,
             thread=outcome.thread,
             heartbeat=None if outcome.heartbeat is None else LastHeartbeat(assignment.generation, outcome.heartbeat),
             **self._time.stamp(),

@@ -154,7 +154,7 @@ def test_timeouts_pause_at_the_prompt(tmp_path):
 async def test_time_at_the_prompt_does_not_count(autojump_clock, nursery, limit, seconds_left):
     reported = []  # to the process that started this host, which pauses its own timers
     node = Node("a", RunAction("true"), **{limit: 3000})
-    assignment = SimpleNamespace(node=node, is_check=False, may_spill=False, on_waiting=reported.append)
+    assignment = SimpleNamespace(node=node, is_check=False, may_spill=False, on_waiting=reported.append, on_timer=None)
     attempt = RunningAttempt(assignment, None, SimpleNamespace(background=nursery))
     attempt.monitor_heartbeats(None)
     attempt.start_timeout()

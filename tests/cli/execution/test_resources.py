@@ -44,7 +44,7 @@ def test_concurrency_key_order_survives_crash(graft: Graft, tmp_path: Path) -> N
         until_sync(lambda: order.exists() and order.read_text() == "one\n")
         second = subprocess.Popen([GRAFT, "run", "flow.toml", "--id", "two"], cwd=tmp_path, stderr=subprocess.DEVNULL)
         try:
-            until_sync(lambda: "queued" in graft("runs", "--json").out)
+            until_sync(lambda: '"status":"queued"' in graft("runs", "--json").out)
             shown = [json.loads(line) for line in graft("resources", "--json").out.splitlines()]
             assert [(record["name"], record["used"], record["waiting"]) for record in shown] == [
                 ("deploy/hosts", 1, 0),

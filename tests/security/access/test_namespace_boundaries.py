@@ -48,6 +48,7 @@ when = "${{ not params.broken }}"
 """
 FILE = sha256(f"{MARKER}\n".encode()).hexdigest()
 OWN_PLAN = encode(compile_text("graft = 1\nname = 'f'\nnodes.a.value = 1").plan)
+INBOX = "Workflows/Inbox"
 CREATING = ("Start", "StartMany", "DeployFlow", "SetSchedules")  # last, since they reuse the owner's names
 DISCOVERY = ("Cluster/Status", "Cluster/Members")
 
@@ -147,11 +148,11 @@ async def call_methods(teams, certificate, namespace, values, selects):
     """Return a (method, outcome) pair for each request."""
     methods = {name: method for name, method in METHODS.items() if method.service != "Raft" and selects(method)}
     async with open_channel(teams.address, security=teams.security(certificate), namespace=namespace) as channel:
-        return [
-            (name, await call(channel, method, request))
-            for name, method in methods.items()
-            for request in requests_for(method, values)
-        ]
+        requests = [(name, request) for name, method in methods.items() for request in requests_for(method, values)]
+        if INBOX in methods:
+            # Its `run_id` is only a filter, so the whole inbox is read too.
+            requests += [(INBOX, request) for request in requests_for(methods[INBOX], values | {"run_id": ""})]
+        return [(name, await call(channel, methods[name], request)) for name, request in requests]
 
 
 async def fetch(http, method, url, **options):
@@ -194,7 +195,7 @@ async def check_grpc(teams, other, values):
     for name, outcome in outcomes:
         if "author" not in METHODS[name].callers and "Token" not in name:
             assert isinstance(outcome, Denied), name
-        elif name != "Workflows/Progress" and "run_id" in METHODS[name].request.DESCRIPTOR.fields_by_name:
+        elif name not in ("Workflows/Progress", INBOX) and "run_id" in METHODS[name].request.DESCRIPTOR.fields_by_name:
             assert isinstance(outcome, GraftError), name
 
 

@@ -166,7 +166,7 @@ class ReclaimWorld(AppWorld):
             self._detach(self.attempts[attempt.key], grace_ms)
         self.fired["detached" if is_valid else "late_loss"] += 1
         error = ErrorRecord(LOST_MEMBER, "its stream has ended")
-        applied = self.submit(AttemptSettled(*attempt.key, attempt.token, "lost", error=error, grace_ms=grace_ms))
+        applied = self.submit(AttemptSettled(*attempt.key, attempt.token, "lost", error=error, reclaim_ms=grace_ms))
         assert (applied.refused is None) == is_valid, f"the loss of {attempt}: {applied.refused}"
 
     def _report_loss(self, attempt: StartAttempt, error_type: str) -> None:
