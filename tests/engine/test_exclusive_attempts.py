@@ -1,4 +1,4 @@
-"""Which attempts a disconnected worker must stop because of what surrounds them."""
+"""The attempts that a disconnected worker must stop because of an enclosing key or undo."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a release consists of when its workers differ, and the return of an unnamed release."""
+"""The contents of a release whose workers differ, and the return of an unnamed release."""
 
 from attrs import evolve
 

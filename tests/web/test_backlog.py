@@ -1,4 +1,4 @@
-"""What the HTTP API reports about a flow with a backlog."""
+"""The HTTP API's view of a flow with a backlog."""
 
 import pytest
 

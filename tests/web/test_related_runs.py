@@ -1,4 +1,4 @@
-"""What the API reports about a run's signals, its blocked or failed children, and its internal steps."""
+"""The API's view of a run's signals, its blocked or failed children, and its internal steps."""
 
 import pytest
 from attrs import evolve
