@@ -159,10 +159,16 @@ async def open_site(base, ids, monkeypatch, clock, *, checks=True, **settings):
                 next(node for node in site.cluster.running if node.member.host.engine is self.engine).crash()
         return applied
 
+    replacements = (
+        (Orchestrator, "apply", checked_apply),
+        (Clock, "wall", lambda clock: EPOCH_MS + round(clock.monotonic() * 1000)),
+        (Clock, "boottime", Clock.monotonic),
+    )
     with monkeypatch.context() as patch:
-        patch.setattr(Orchestrator, "apply", checked_apply)
-        patch.setattr(Clock, "wall", lambda clock: EPOCH_MS + round(clock.monotonic() * 1000))
-        patch.setattr(Clock, "boottime", Clock.monotonic)
+        for owner, name, replacement in replacements:
+            # A test's own patch is undone after the site has closed, which would bring the replacement back.
+            monkeypatch.setattr(owner, name, getattr(owner, name))
+            patch.setattr(owner, name, replacement)
         async with open_cluster(base, ids, files=base / "files", **settings) as cluster:
             site = Site(cluster, base)
             await site.ready()

@@ -117,7 +117,9 @@ class Backlog:
     def is_settled(self):
         indexer = self.api.engine.candidates
         stored = self.host.environment.store.bounds()
-        return indexer.is_complete and indexer._covered.applied == stored.applied == stored.last
+        is_indexed = indexer.is_complete and indexer._covered.applied == stored.applied == stored.last
+        # The overlay answers reads, at another cost, until the driver has seen the commit.
+        return is_indexed and not self.host.driver.overlay.bytes
 
     async def find(self, where):
         return [run.run_id async for run in self.api.service.find(RunQuery(where=parse_filter(where), live=True))]
@@ -171,8 +173,12 @@ async def measure(reads):
     for name, read in reads.items():
         # The first call may catch up with the starts.
         await read()
-        with count_operations() as costs[name]:
+        with count_operations() as first:
             await read()
+        with count_operations() as second:
+            await read()
+        # The lower counts leave out a periodic task of the member that ran during one of the calls.
+        costs[name] = first & second
     return costs
 
 
