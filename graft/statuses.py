@@ -106,6 +106,7 @@ LOST_MEMBER: Final = "lost_member"
 NOT_READY: Final = "it cannot start yet: "  # followed by the reason from `can_start`
 NOT_SELECTED: Final = "not asked for"
 WHEN_FALSE: Final = "`when` said no: "  # followed by the condition
+BLOCKED_BY_FAILURE: Final = "blocked by a failure"
 NOTHING_CAUGHT: Final = "nothing was caught"
 CAUGHT: Final = "a failure started it"
 FINALLY_FAILED: Final = "a finally step failed"

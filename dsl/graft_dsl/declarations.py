@@ -180,6 +180,7 @@ class FlowDecl:
     timeout_ms: int | None = None
     hosts: Literal["private", "shared"] | None = None  # None if not declared
     hold_alias: bool = True
+    fail_fast: bool = True
     params: dict[str, ParamDecl] = field(factory=dict)
     secrets: dict[str, SecretDecl] = field(factory=dict)
     pools: dict[str, DeclaredPool] = field(factory=dict)  # by their names in `uses`, which lack `SHARED_PREFIX`

@@ -60,6 +60,7 @@ def _block(flow: FlowDecl, block: BlockDecl, numbers: dict[int, int], root: Path
         resources=tuple(pool for _, pool in sorted(flow.pools.items())),
         concurrency=build_concurrency(flow.concurrency),
         state=tuple(flow.state.values()),
+        fail_fast=flow.fail_fast,
     )
     if not (validators := {name: param.validator for name, param in flow.params.items() if param.validator}):
         return built
@@ -139,6 +140,7 @@ def _retry(options: dict[str, Any]) -> Retry:
 _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     **{key: (key, None) for key in ("join", "on_failure", "ends", "returns", "doc", "effect", "expands")},
     "trust_check": ("trust_check", None),
+    "fail_fast": ("fail_fast", None),
     **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat", "check_delay")},
     **{key: (key, _pairs) for key in ("labels", "runs_on")},
     "executor": ("executor", lambda name: "" if name in LOCAL_EXECUTORS else name),

@@ -28,6 +28,7 @@ _PYTHON_INSTEAD: Final = {
     **dict.fromkeys(("for_each", "matrix", "as", "each_key", *MAP_OPTIONS), "use `.map()`, a loop or a nursery"),
     **dict.fromkeys(("catch", "on_failure", "ends"), "use `try` and `except`"),
     "repeat": "use `while`",
+    "fail_fast": "catch the error of each step, or put the steps in a `def` flow and await that",
     "needs": "await the other step first",
     "expands": "await further steps in the flow",
     "affinity": "use `runs_on`, or put the steps in a `def` flow and await that",

@@ -550,6 +550,8 @@ class Scope(Record):
     template: int = 0  # if a call opened it: the digest of the template that defines `block`, as its own `source`
     parking: Parking | None = None  # set from when an exception parks its flow until that continues or ends
     abandoned: tuple[int, ...] = ()  # the calls of this history's rejected messages (`graft.engine.operations.parking`)
+    deferred_failure: str = ""  # the reason with which it is going to fail (`graft.engine.deferred_failures`)
+    blocked: tuple[int, ...] = ()  # the sorted ordinals of the nodes that are downstream of such a failure
 
     def is_call(self, ordinal: int) -> bool:
         """Return whether an ordinal is that of a step that the scope's async flow has called."""

@@ -61,7 +61,19 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from graft.engine import calls, errors, expansion, items, loops, notices, steps, suspects, uncertainty, undo
+from graft.engine import (
+    calls,
+    deferred_failures,
+    errors,
+    expansion,
+    items,
+    loops,
+    notices,
+    steps,
+    suspects,
+    uncertainty,
+    undo,
+)
 from graft.engine.additions import DUPLICATE, claim_keys
 from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
@@ -92,6 +104,7 @@ from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
 from graft.statuses import (
     BAD,
+    BLOCKED_BY_FAILURE,
     CANCELLED_BY_FLOW,
     CAUGHT,
     FINAL,
@@ -281,7 +294,9 @@ def _child_finished(s: State, step: Step) -> None:
     else:
         _node_finished(s, scope, step)
     if step.status in BAD and scope.kind != "loop" and scope.of == NONE and s.meta.rules >= 9:
-        set_tolerated(s, step, is_tolerated=scope.status == "running" or scope.outcome == "succeeded")
+        continues = scope.status == "running" or scope.outcome == "succeeded"
+        is_deferred = bool(scope.deferred_failure) and deferred_failures.is_uncaught(step)
+        set_tolerated(s, step, is_tolerated=continues and not is_deferred)
     close_if_done(s, scope)
 
 
@@ -316,8 +331,10 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
         scope.failed += 1
         record_error(s, scope, step.error or errors.step_error(s, step, step.status, step.reason))
         if scope.failed > scope.tolerate:
-            fail(s, scope, "failed", describe_failed_items(scope))
-            return
+            if deferred_failures.fails_fast(s, scope):
+                fail(s, scope, "failed", describe_failed_items(scope))
+                return
+            scope.deferred_failure = describe_failed_items(scope)
     fill_map(s, scope)
 
 
@@ -331,15 +348,43 @@ def _node_finished(s: State, scope: Scope, step: Step) -> None:
             _limit_finally(s, scope)  # successors of a timed-out step get a new deadline
     elif scope.status == "running":
         caught = _contain(s, scope, step)
-        if step.status in BAD and not step.contained and not step.neutral:
-            _append_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
-            fail(s, scope, "failed", f"a step failed: {step.reason}"[:200])
-            return
+        if deferred_failures.is_uncaught(step):
+            if deferred_failures.fails_fast(s, scope):
+                _append_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
+                fail(s, scope, "failed", _describe_failed_step(step))
+                return
+            _defer_failure(s, scope, step)
         propagate(s, scope, step, caught)
 
 
+def _describe_failed_step(step: Step) -> str:
+    return f"a step failed: {step.reason}"[:200]
+
+
+def _defer_failure(s: State, scope: Scope, step: Step) -> None:
+    """Record an uncaught failure in a body that keeps going."""
+    scope.failed += 1
+    scope.deferred_failure = _describe_failed_step(step) if scope.failed == 1 else f"{scope.failed} steps failed"
+    record_error(s, scope, step.error or errors.step_error(s, step, step.status, step.reason))
+    deferred_failures.block_descendants(s, scope, step)
+
+
+def recount_failures(s: State, scope: Scope, finished: list[Step]) -> None:
+    """Rebuild the deferred failure of a body from the `finished` steps that an upgrade has kept."""
+    if not scope.deferred_failure:
+        return
+    deferred_failures.clear(scope)
+    for step in finished:
+        if deferred_failures.is_uncaught(step):
+            _defer_failure(s, scope, step)
+        elif step.contained and step.error is not None:
+            handler = handler_of(s, scope, step)
+            if handler is not None and fails_scope(s, s.graph_of(scope).nodes[handler]):
+                record_error(s, scope, step.error)
+
+
 def propagate(s: State, scope: Scope, step: Step, caught: int | None) -> None:
-    """Propagate a finished step that did not fail its scope. `caught` is the ordinal of its handler."""
+    """Propagate a finished step that did not stop its scope. `caught` is the ordinal of its handler."""
     if step.status == "cancelled" and not step.neutral:
         scope.outcome, scope.reason = scope.outcome or "cancelled", step.reason
     if s.node_of(step).ends == "failed" and step.status != "skipped":
@@ -416,6 +461,9 @@ def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
     A handler may have to wait for its `after` edges once it has caught an error, and remembers the catch in its reason.
     """
     graph, i = s.graph_of(scope), target.ordinal
+    if scope.blocked and deferred_failures.is_blocked(scope, i):
+        steps.finish(s, target, "skipped", BLOCKED_BY_FAILURE)
+        return
     if graph.catches[i]:
         if is_caught:
             target.reason = CAUGHT
@@ -483,6 +531,9 @@ def cancel_step(s: State, step: Step, reason: str, ending: str = "cancelled", *,
     if is_open:
         child = s.scopes[step.run, step.child]
         clear_contained(s, child)
+        if ending == "timed_out" and child.deferred_failure and child.status == "running":
+            s.edit(child)
+            record_error(s, child, errors.scope_error(s, child, "timeout", steps.TIMEOUT_TITLE))
         fail(s, child, ending, reason)
 
 
@@ -543,6 +594,9 @@ def close_if_done(s: State, scope: Scope) -> None:
         return
     if scope.status == "running" and not scope.remaining:
         if suspects.awaits_review(s, scope):
+            return
+        if scope.deferred_failure:
+            fail(s, scope, "failed", scope.deferred_failure)
             return
         s.edit(scope)
         scope.outcome = scope.outcome or "succeeded"
@@ -631,6 +685,9 @@ def _end(s: State, scope: Scope) -> None:
     assert scope.outcome, f"{scope} ends without an outcome"
     s.move_scope(scope, "end")
     scope.deadline = 0
+    if deferred_failures.overrides_cancellation(s, scope):
+        scope.outcome = "failed"
+        scope.reason = scope.deferred_failure
     error = _group_error(scope)
     parent = s.parent_of(scope)
     if parent is None:
@@ -686,14 +743,18 @@ def record_error(s: State, scope: Scope, error: ErrorRecord) -> None:
     """Add an error to the group. Beyond `MAX_ERRORS`, store only new types, which `catch` needs."""
     if len(scope.errors) < MAX_ERRORS:
         scope.errors = (*scope.errors, error)
-    elif s.meta.rules >= 3 and not _types(error) <= {type_ for stored in scope.errors for type_ in _types(stored)}:
+    elif s.meta.rules >= 3 and _has_new_type(scope, error):
         scope.errors = (*scope.errors, evolve(error, detail=""))
 
 
 def _append_error(scope: Scope, error: ErrorRecord) -> None:
     """Add an error unless the group is full. Old logs depend on which callers use this and which `record_error`."""
-    if len(scope.errors) < MAX_ERRORS:
+    if len(scope.errors) < MAX_ERRORS or (scope.deferred_failure and _has_new_type(scope, error)):
         scope.errors = (*scope.errors, error)
+
+
+def _has_new_type(scope: Scope, error: ErrorRecord) -> bool:
+    return not _types(error) <= {type_ for stored in scope.errors for type_ in _types(stored)}
 
 
 def _types(error: ErrorRecord) -> set[str]:
@@ -702,13 +763,15 @@ def _types(error: ErrorRecord) -> set[str]:
 
 def record_late_failure(s: State, scope: Scope, step: Step) -> None:
     """Record a step that failed on its own while its scope was being cancelled."""
-    if step.error is None or step.status == "timed_out":
+    deferred = deferred_failures.inside(s, step)
+    if step.error is None or (step.status == "timed_out" and not deferred):
         return
     if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
         return
     if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
         scope.errors = (errors.scope_error(s, scope, "timeout", steps.TIMEOUT_TITLE),)  # the root cause comes first
     record_error(s, scope, step.error)
+    scope.deferred_failure = scope.deferred_failure or deferred
     if s.meta.rules >= 3 and scope.kind == "map":
         scope.failed += 1
         if scope.outcome == "failed":
@@ -726,6 +789,8 @@ def fails_scope(s: State, handler: Node) -> bool:
 
 def clear_contained(s: State, scope: Scope) -> None:
     """Clear contained errors before a scope is cancelled or times out, since they are not the cause."""
+    if scope.deferred_failure:
+        return
     if s.meta.rules >= 3 and scope.errors and scope.status in ("running", "concluding"):
         s.edit(scope)
         scope.errors = ()

@@ -231,6 +231,7 @@ class Node:
     local_executor: str = ""  # `thread` or `process` from `--executor`, which overrides the action's `isolation`
     affinity: tuple[AffinityRule, ...] = ()
     check_delay_ms: int | None = None  # from the end of an attempt until a negative `check` counts
+    fail_fast: bool | None = None  # of its map and its group; None inherits from the enclosing scope
 
     @property
     def requests_process(self) -> bool:
@@ -279,6 +280,7 @@ class Block:
     concurrency: Concurrency | None = None  # limits the flow's runs
     state: tuple[StateField, ...] = ()  # shared state
     places: tuple[str, ...] = ()  # node names by ordinal after an upgrade (`graft.plan.migration`)
+    fail_fast: bool = True  # of a flow; a group has `Node.fail_fast`
 
 
 @frozen

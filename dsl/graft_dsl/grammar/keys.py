@@ -68,6 +68,8 @@ def _modifiers() -> dict[str, Modifier]:
 
 
 MODIFIERS: dict[str, Modifier] = _modifiers()
+LATER_MODIFIERS = frozenset({"affinity", "fail_fast"})
+"""Modifiers whose names existing flows may pass to a task's `**kwargs`, where they must still arrive."""
 _KEYS_OF = {
     kind: tuple(m.name for layer in LAYERS for m in MODIFIERS.values() if m.layer == layer and kind in m.kinds)
     for kind in KINDS
@@ -269,6 +271,7 @@ TOP_LEVEL_KEYS: dict[str, KeySpec] = {
     "doc": KeySpec(Text(empty=True), "a description of the flow"),
     "labels": KeySpec(TableOf(Text(empty=True, plain=True)), "arbitrary key-value labels"),
     "timeout": KeySpec(Duration(positive=True), "the time limit for the whole run"),
+    "fail_fast": KeySpec(Bool(), "`false` lets independent steps finish before a failure fails the flow"),
     "hosts": KeySpec(
         OneOf(("private", "shared"), "private"), "whether bundled runs share processes and one read-only code directory"
     ),

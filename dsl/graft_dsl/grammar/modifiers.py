@@ -204,6 +204,14 @@ COMMON: tuple[Modifier, ...] = (
         requires="for_each",
     ),
     Modifier(
+        "fail_fast",
+        Bool(),
+        "mapped kinds",
+        "per node",
+        "`false` lets the rest of a map or group finish before a failure fails it; inherited by default",
+        "fail_fast = false",
+    ),
+    Modifier(
         "on_failure",
         OneOf(("fail", "continue"), "fail"),
         "every kind",

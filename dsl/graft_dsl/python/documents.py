@@ -32,7 +32,7 @@ from graft.plan.signature import Signature
 from graft.plan.types import problems, render_type
 from graft_dsl.declarations import MAPPING
 from graft_dsl.diagnostics import Severity
-from graft_dsl.grammar.keys import MODIFIERS, ONCE_KEYS, PARAM, TOP_LEVEL_KEYS
+from graft_dsl.grammar.keys import LATER_MODIFIERS, MODIFIERS, ONCE_KEYS, PARAM, TOP_LEVEL_KEYS
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.grammar.shapes import (
     AttachedNode,
@@ -875,7 +875,7 @@ def _annotated(hint: Any) -> tuple[Any, list[ParamKeys]]:
 
 def _is_key(name: str, params: list[str], signature: Signature) -> bool:
     """Return whether an unmatched keyword argument is a step option, possibly misspelled."""
-    if signature.accepts_any and not name.endswith("_") and "affinity" in (name, closest(name, MODIFIERS)):
+    if signature.accepts_any and not name.endswith("_") and LATER_MODIFIERS & {name, closest(name, MODIFIERS)}:
         return False  # earlier releases pass it to `**kwargs`
     if name.endswith("_") or name in MODIFIERS:
         return True

@@ -39,6 +39,7 @@ class StepOptions(TypedDict, total=False):
     executor: str
     executor_options: Table
     expands: Any
+    fail_fast: bool
     for_each: Any
     heartbeat: Duration
     join: str

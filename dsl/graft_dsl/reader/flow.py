@@ -114,9 +114,21 @@ class _FlowReader:
             self.values.report_wrong_type(TOP_LEVEL_KEYS["graft"].shape, value, ("graft",))
 
     def read_settings(self, document: Mapping[str, Any]) -> None:
+        settings = (
+            "name",
+            "version",
+            "doc",
+            "labels",
+            "timeout",
+            "fail_fast",
+            "hosts",
+            "hold_alias",
+            "retention",
+            "operators",
+        )
         parsed = {
             key: self.values.read(TOP_LEVEL_KEYS[key].shape, document[key], (key,))
-            for key in ("name", "version", "doc", "labels", "timeout", "hosts", "hold_alias", "retention", "operators")
+            for key in settings
             if key in document
         }
         valid = {key: value for key, value in parsed.items() if value is not INVALID}
@@ -134,6 +146,7 @@ class _FlowReader:
         self.flow.doc = valid.get("doc", "")
         self.flow.labels = tuple(sorted(valid.get("labels", {}).items()))
         self.flow.timeout_ms = valid.get("timeout")
+        self.flow.fail_fast = valid.get("fail_fast", True)
         self.flow.hosts = valid.get("hosts")
         self.flow.hold_alias = valid.get("hold_alias", True)
         self.flow.has_python_operators = "operators" in valid
@@ -437,6 +450,12 @@ class _FlowReader:
                     node.keys[key] = read
                 if modifier.requires is not None and not self.has_key(node, modifier.requires):
                     self.report.error("GR023", f"{quoted(key)} requires `{modifier.requires}`", at, part="key")
+                if key == "fail_fast" and kind not in ("nodes", BROKEN) and not node.is_mapped:
+                    owner = (
+                        "the sub-flow itself" if kind == "flow" else "the flow, above the first table of a TOML file"
+                    )
+                    problem = "`fail_fast` requires a group, `for_each` or `matrix`"
+                    self.report.error("GR023", problem, at, part="key", suggestion=f"set it on {owner}")
         else:
             self.report_misplaced(modifier, _describe_kind(kind), at)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from graft.engine import calls, items, loops, scopes, shared_state, steps, undo
+from graft.engine import calls, deferred_failures, items, loops, scopes, shared_state, steps, undo
 from graft.engine.additions import DUPLICATE
 from graft.engine.commands import RetryRun
 from graft.engine.operations import answers, handover, interaction, key_choice, peer_waits
@@ -179,7 +179,9 @@ def _reopen(s: State, scope: Scope, rerun: RerunSet) -> None:
     switch_plan(s, scope)
     gave_up = scope.outcome == "failed"
     scope.outcome = scope.reason = ""
-    scope.errors, scope.failed, scope.open, scope.todo = (), 0, 0, None
+    deferred_failures.clear(scope)
+    scope.open = 0
+    scope.todo = None
     s.children[scope.run, scope.no] = {}
     children = {step.ordinal: step for step in rerun.steps_in(scope) if not step.earlier}
     for ordinal in sorted(incompatible_ordinals(scope, old_graph, s.graph_of(scope)) & children.keys()):

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from graft.engine import calls, scopes, shared_state, steps, undo
+from graft.engine import calls, deferred_failures, scopes, shared_state, steps, undo
 from graft.engine.commands import UpgradeRun
 from graft.engine.graph import BlockGraph, PlanGraph
 from graft.engine.operations import answers, pause_start, reopen
@@ -26,7 +26,7 @@ from graft.engine.records import NONE, PARAMS, UNDO, BufferedAnswer, Run, Scope,
 from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import State
 from graft.ids import StepKey
-from graft.statuses import FINAL, MANUAL, UPGRADED
+from graft.statuses import BLOCKED_BY_FAILURE, FINAL, MANUAL, UPGRADED
 
 MAX_PLANS: Final = 100  # previous plans per run
 IS_ENDING: Final = "the run is ending: it can be moved when it has ended"
@@ -172,6 +172,7 @@ def _recount_edges(s: State, scope: Scope) -> None:
     finished = [step for step in children if step.status in FINAL]
     s.edit(scope)
     scope.outcome = scope.reason = ""
+    scopes.recount_failures(s, scope, finished)
     scope.open, scope.remaining = len(s.live_children(scope)), len(graph.body) - len(finished)
     for step in children:
         s.edit(step)
@@ -335,6 +336,8 @@ class _UpgradeAnalysis:
         rerun |= {step.ordinal for step in children if is_excluded(self._s, new, step)}
         rerun -= excluded
         rerun |= new.descendants(rerun) - excluded
+        # The new plan decides again which steps are downstream of a failure.
+        rerun |= {step.ordinal for step in children if step.reason == BLOCKED_BY_FAILURE}
         lost -= excluded
         return [
             step for step in children if step.ordinal in lost or (step.ordinal in rerun and step.status != "pending")
@@ -401,8 +404,10 @@ def _signal_types(graph: PlanGraph, signal: str) -> set[object]:
 
 
 def _newly_blocked(old: BlockGraph, new: BlockGraph, steps: Sequence[Step]) -> set[int]:
-    """Return the ordinals that gained a dependency on an unfinished node."""
-    finished = {step.ordinal for step in steps if step.status in FINAL}
+    """Return the ordinals that gained a dependency on a node that is unfinished, or that a failure holds back."""
+    failed = {step.ordinal for step in steps if deferred_failures.is_uncaught(step)}
+    finished = {step.ordinal for step in steps if step.status in FINAL and step.reason != BLOCKED_BY_FAILURE}
+    finished -= failed | new.descendants(failed)
     return {
         edge[0]
         for ordinal in new.body
