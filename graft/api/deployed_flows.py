@@ -82,12 +82,13 @@ async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any]
     """Return the request that starts the current version of a flow. Raises UnknownFlow.
 
     If `run_id` is a run of that flow, its version is used instead, so that a start can be repeated after a deploy.
+    That excludes a run that was started with `--up-to`, whose plan is only a part of the flow.
 
     The name is resolved to an ordinary `Start`, so the rules for run ids, secrets and environments apply unchanged.
     """
     content = (await reader.deployment(name)).content
     with suppress(UnknownRun):
-        if run_id and (run := await reader.get(run_id, brief=True, summarize=True)).name == name:
+        if run_id and (run := await reader.get(run_id, brief=True, summarize=True)).name == name and not run.plan.up_to:
             return Start(run.plan, params, run.flow_base, run_id)
     return Start(content.plan, params, content.base, run_id)
 

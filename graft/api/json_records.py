@@ -111,7 +111,10 @@ def result_record(view: RunView, code: int) -> dict[str, Any]:
 
 def run_record(view: RunView, *, stale: bool = False) -> dict[str, Any]:
     hooks = [summary_record(hook, stale=stale) for hook in view.hooks]
-    return {"type": "run"} | summary_record(view, stale=stale) | {"params": masked_params(view), "hooks": hooks}
+    record = {"type": "run"} | summary_record(view, stale=stale) | {"params": masked_params(view), "hooks": hooks}
+    if view.plan.up_to:
+        record["up_to"] = list(view.plan.up_to)
+    return record
 
 
 def summary_record(summary: RunSummary, *, stale: bool = False) -> dict[str, Any]:

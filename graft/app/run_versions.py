@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from graft.errors import TOO_OLD, PlanError, Rejected, UnknownFlow
+from graft.errors import TOO_OLD, PlanError, Rejected, UnknownFlow, UsageError
 from graft.ids import HOOK_MARK
 from graft.plan.apps import split_app_base
 from graft.plan.migration import align_plan
+from graft.plan.targets import with_same_targets
 from graft.usercode.environments.flow_base import is_same_base
 
 if TYPE_CHECKING:
@@ -47,8 +48,9 @@ def uses_version(run: RunView, version: Deploy) -> bool:
     """Return whether an upgrade to `version` would leave the run's plan and files as they are."""
     if split_app_base(run.flow_base) is not None:  # It keeps its plan in any case.
         return version.base == run.flow_base
-    with suppress(PlanError):
-        return is_same_base(version.base, run.flow_base) and align_plan(run.plan, version.plan) == run.plan
+    with suppress(PlanError, UsageError):
+        plan = with_same_targets(run.plan, version.plan)
+        return is_same_base(version.base, run.flow_base) and align_plan(run.plan, plan) == run.plan
     return False
 
 

@@ -63,7 +63,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
     PeerAction: {"cancel_with_parent": 14, "has_queueing": 14},
-    Plan: {"hooks": 4, "executor": 11, "namespace": 11, "hosts": 12, "hold_alias": 14},
+    Plan: {"hooks": 4, "executor": 11, "namespace": 11, "hosts": 12, "hold_alias": 14, "up_to": 14},
 }
 """Fields added to format 1, with the cluster version that introduced each. Kinds and join rules have `since`."""
 
@@ -85,6 +85,9 @@ VALIDATORS_MARKER: Final = "validators"
 
 SHARED_POOLS_MARKER: Final = "shared_pools"
 """A key that makes older releases reject a plan with shared pools, of which they would give each flow its own."""
+
+_OPTIONAL_FOR_CLIENTS: Final = ("hosts", "up_to")
+"""The fields of a plan that an older client may ignore."""
 
 INNER = ("check", "undo")
 """The fields of a node that hold another node."""
@@ -110,7 +113,7 @@ def encode_for_client(plan: Plan) -> bytes:
     document = _plan_document(plan)
     document.pop(VALIDATORS_MARKER, None)
     document.pop(SHARED_POOLS_MARKER, None)
-    optional = {"hosts": document.pop("hosts")} if "hosts" in document else {}
+    optional = {key: document.pop(key) for key in _OPTIONAL_FOR_CLIENTS if key in document}
     if any(isinstance(node.action, PeerAction) for node in plan.root.nodes):
         optional["full_plan"] = document
         document = _plan_document(_with_placeholders(plan))
@@ -152,8 +155,9 @@ def decode(data: bytes) -> Plan:
             )
         if "full_plan" in document:  # see `encode_for_client`
             document["plan"] = document["full_plan"]
-        if "hosts" in document:
-            document["plan"]["hosts"] = document["hosts"]
+        for key in _OPTIONAL_FOR_CLIENTS:
+            if key in document:
+                document["plan"][key] = document[key]
         return _plan(document["plan"])
     except KeyError as error:
         raise PlanError(f"not a plan: missing key {error}") from error

@@ -8,31 +8,56 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Set
+from typing import Any
 
+import attrs
 from attrs import evolve
 
-from graft.plan.records import Block, Plan
+from graft.plan.actions import Action
+from graft.plan.records import Block, Node, Plan
 from graft.plan.trees import Tree
 
 
 def isolate(plan: Plan, name: str) -> Plan:
     """Return the plan for `--only`: it outputs only the result of `name`, and drops its `catch` handlers."""
     nodes = tuple(evolve(node, catch=()) if node.name == name else node for node in plan.root.nodes)
-    root = evolve(plan.root, nodes=nodes, outputs=_outputs_of(name))
+    root = evolve(plan.root, nodes=nodes, outputs=outputs_of(name))
     return evolve(plan, blocks=(root, *plan.blocks[1:]))
 
 
 def isolate_like(partial: Plan, flow: Plan) -> Plan:
     """Return `flow` with the isolation, if any, of the plan of a partial run."""
     for node in flow.root.nodes:
-        if partial.root.outputs == _outputs_of(node.name):
+        if partial.root.outputs == outputs_of(node.name):
             return isolate(flow, node.name)
     return flow
 
 
-def _outputs_of(name: str) -> Tree:
-    result = ("call", "default", (("var", f"{name}.out"), ("const", None)), ())
-    return ("dict", (("const", name), result))
+def outputs_of(*names: str) -> Tree:
+    """Build the outputs of a partial run: a table of the given nodes' results, with null for those that have none."""
+
+    def result(name: str) -> Tree:
+        return ("call", "default", (("var", f"{name}.out"), ("const", None)), ())
+
+    return ("dict", *((("const", name), result(name)) for name in names))
+
+
+def names_read(plan: Plan, node: Node) -> set[str]:
+    """Return the variables that a node and its children read, such as `fetch.out`."""
+    names: set[str] = set()
+    waiting: list[Any] = [node]
+    while waiting:
+        item = waiting.pop()
+        if isinstance(item, tuple):
+            names.update(item[1:] if item[:1] == ("var",) else ())
+            waiting += item
+        elif attrs.has(type(item)):
+            waiting += (getattr(item, field.name) for field in attrs.fields(type(item)))
+        if isinstance(item, Action) and (index := item.opens()) is not None:
+            block = plan.blocks[index]
+            if block.kind == "group":  # A sub-flow has its own names.
+                waiting += (*block.nodes, *block.finals)
+    return names
 
 
 def still_excluded(

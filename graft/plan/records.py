@@ -300,6 +300,7 @@ class Plan:
     namespace: str = DEFAULT_NAMESPACE  # set by the service, so each namespace stores the plan under another hash
     hosts: Literal["private", "shared"] = "private"  # whether bundled runs of one version share host processes
     hold_alias: bool = True  # whether a run that fails after answering a request keeps others from taking its alias
+    up_to: tuple[str, ...] = ()  # sorted, from `--up-to`; already applied to the nodes (`graft.plan.targets`)
 
     @property
     def stored_name(self) -> str:

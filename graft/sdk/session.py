@@ -46,6 +46,7 @@ from graft.plan.placement import with_executor
 from graft.plan.queueing import DEFAULT_QUEUEING, Queueing
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import has_tags
+from graft.plan.targets import with_same_targets
 from graft.plan.validators import has_validators, validated_params, without_validators
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
@@ -468,6 +469,8 @@ class Session:
 
     async def _check_common_params(self, run: RunView, program: Program, params: dict[str, Any], uploads: Path) -> None:
         """Raise RunConflict if a run of another version of the flow has other values for the params that both share."""
+        if run.plan.up_to:
+            raise _conflict(run.run_id, "only a part of the flow")
         check_same_executor(run, program.plan)
         params = reported_params(params, await trio.to_thread.run_sync(load_params, params, uploads))
         earlier = {param.name: param for param in run.plan.root.params}
@@ -500,6 +503,8 @@ class Session:
             return await self.submit(reply, Retry(run_id, path, force=force))
         if program is not None and program.is_app:  # The run is from before its flow joined the app.
             program = None
+        if program is not None and view.plan.up_to:
+            program = evolve(program, plan=with_same_targets(view.plan, program.plan))
         has_async = any(map(is_async, view.plan.blocks))
         if has_async and (program is None or is_async(view.plan.root) or _changed_tasks(view, program) == []):
             await self._retry_async(reply, view, path, program, force)

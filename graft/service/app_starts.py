@@ -24,6 +24,7 @@ from graft.errors import InvalidParams
 from graft.plan import Plan
 from graft.plan.apps import is_same_app, release_key, release_of
 from graft.plan.calls import is_async
+from graft.plan.targets import partial_hooks
 
 
 class _Named(Protocol):
@@ -65,7 +66,8 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     graph = host.view.plan(version.plan)
     assert graph is not None, "the plan of a deployed version is never dropped"
     current = graph.plan
-    params = None if start.given or start.excluded else _accepted_params(current, start, named)
+    is_partial = start.given or start.excluded or start.plan.up_to
+    params = None if is_partial else _accepted_params(current, start, named)
     missing = set(_params_read((current.root.concurrency, current.hooks))) - start.params.keys()
     prefers_own_params = is_async(current.root) and current.root.params != start.plan.root.params
     if params is not None and (missing or not prefers_own_params):
@@ -104,6 +106,8 @@ def _with_settings(own: Plan, current: Plan, *, is_upcoming: bool) -> Plan:
         concurrency = concurrency or own.root.concurrency
         timeout_ms = timeout_ms or own.root.timeout_ms
         hooks = tuple(sorted(_overlay(own.hooks, hooks), key=lambda hook: hook.name))
+    if own.up_to:
+        hooks = partial_hooks(hooks)
     root = evolve(
         own.root,
         concurrency=concurrency,

@@ -191,6 +191,13 @@ class StartOperations:
         run = self._host.view.run_by_id(command.run_id)
         if run is None:
             raise UnknownRun(f"there is no run {command.run_id}", hint="see `graft runs`")
+        if (targets := self._host.values.plan(run.no).plan.up_to) != start.plan.up_to:
+            option = f"with --up-to {' --up-to '.join(targets)}" if targets else "without --up-to"
+            raise RunConflict(
+                f"run {run.id} already exists, and was started {option}",
+                hint=f"choose another --id, or see it with `graft show {run.id}`",
+                fields={"run_id": f"another run has this id, and was started {option}"},
+            )
         if _is_same_app(run.base, command.base) and self._has_flow_and_params(run, start, named):
             return
         forms = [command, replace(command, params=msgspec.json.encode(dict(start.params)))]

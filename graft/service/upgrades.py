@@ -41,6 +41,7 @@ from graft.plan.joins import DEFAULT_JOIN, READY, RULES
 from graft.plan.migration import align_plan, compare_plans, definition, nodes_of, nodes_to_rerun, short_hash
 from graft.plan.partial_runs import isolate_like
 from graft.plan.spilled import is_spilled, with_json_forms
+from graft.plan.targets import with_same_targets
 from graft.service.queries.history import RunReader
 from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.usercode.environments.flow_base import is_same_base
@@ -90,6 +91,8 @@ def plan_upgrade(
 def _as_selected(values: Values, run: Run, flow: Plan) -> Plan:
     """Return the plan that a run gets from `flow`. With `--only`, the flow's outputs would read excluded nodes."""
     old = values.plan(run.no)
+    if old.plan.up_to:
+        return with_same_targets(old.plan, flow)
     isolated = isolate_like(old.plan, flow)
     if isolated is flow:
         return flow
@@ -162,6 +165,7 @@ class _Bypass(Exception):
 def check_approvals(view: RunView, new: Plan, caller: str, roles: frozenset[str] | None) -> None:
     """Raise Denied if `new` weakens an approval of the run that `caller` may not answer."""
     old = view.plan
+    new = with_same_targets(old, new)
     gates = list(_restricted(old, old.root, ()))
     for added in view.added:
         prefix = tuple(part.partition("[")[0] for part in added.path.split("/"))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from graft.plan import Plan
 from graft.plan.partial_runs import isolate_like, still_excluded
+from graft.plan.targets import with_same_targets
 from graft.statuses import NOT_SELECTED, REUSED
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ def excluded_nodes(view: RunView, plan: Plan, rerun: Set[str], named: Iterable[s
 
 
 def as_selected(view: RunView, flow: Plan) -> Plan:
-    """Return the plan that a run gets from `flow`, which differs if the run was started with `--only`."""
+    """Return the plan that a run gets from `flow`, which differs if it was started with `--only` or `--up-to`."""
+    if view.plan.up_to:
+        return with_same_targets(view.plan, flow)
     is_partial = any(step.reason in (NOT_SELECTED, REUSED) for step in view.steps)
     return isolate_like(view.plan, flow) if is_partial else flow

@@ -18,6 +18,7 @@ from graft.app.analysis.outline import downstream_nodes, plan_path, run_nodes
 from graft.app.analysis.retry_preview import undone_steps
 from graft.engine.driver.state.secret_params import mask
 from graft.errors import UsageError
+from graft.plan.targets import omitted_nodes
 from graft.statuses import BAD, FINAL, NOT_SELECTED, REUSED
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ async def find_previous_run(source: RunReader, plan: Plan, params: dict[str, Any
     raise UsageError(
         f"no earlier run of {plan.name} with these parameters has results for "
         + ", ".join((missing or sorted(required))[:8]),
-        hint="run the whole flow once; `graft runs` lists the runs",
+        hint="run the whole flow once, or a node and its dependencies with --up-to NODE; `graft runs` lists the runs",
     )
 
 
@@ -83,12 +84,14 @@ def _decisions(view: RunView, plan: Plan) -> _Decisions:
 
 
 def _left_out(view: RunView, names: set[str]) -> frozenset[str]:
-    return frozenset(step.node for step in view.steps if step.node in names and step.reason == NOT_SELECTED)
+    excluded = frozenset(step.node for step in view.steps if step.node in names and step.reason == NOT_SELECTED)
+    return excluded | omitted_nodes(view.plan, names)
 
 
 def _missing_outcomes(view: RunView, required: set[str]) -> list[str]:
     """Return the required nodes that neither succeeded nor were skipped, with their statuses."""
-    statuses = {step.node: step.status for step in view.steps}
+    omitted = omitted_nodes(view.plan, required)
+    statuses = {step.node: step.status for step in view.steps if step.node not in omitted}
     without = sorted(name for name in required if statuses.get(name) not in REUSABLE_STATUSES)
     return [f"{name} ({statuses[name]})" if name in statuses else name for name in without]
 

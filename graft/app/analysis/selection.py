@@ -1,4 +1,4 @@
-"""Partial runs that reuse the results of an earlier run: `--from NODE` and `--only NODE`.
+"""Partial runs: `--up-to NODE`, and `--from NODE` and `--only NODE`, which reuse the results of an earlier run.
 
 All reused results come from a single run (`graft.app.analysis.previous_run`). The nodes that produced them, their code
 and any required output files must be unchanged.
@@ -12,7 +12,7 @@ An undone result is never reused: `--from` reruns its step and the dependents, a
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -27,11 +27,12 @@ from graft.app.analysis.previous_run import find_previous_run, find_undone, node
 from graft.app.analysis.reused_types import check_reused_types
 from graft.app.analysis.suggestions import closest
 from graft.errors import UsageError
-from graft.plan import Action, Block, Node, Plan
+from graft.plan import Block, Node, Plan
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
-from graft.plan.partial_runs import isolate
+from graft.plan.partial_runs import isolate, names_read
 from graft.plan.placement import required_anchors
+from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
 
@@ -44,7 +45,8 @@ if TYPE_CHECKING:
 class Selection:
     """The part of a plan to run, and the results to reuse.
 
-    `given` maps node names and item paths to reused results. Nodes in `excluded` are skipped.
+    `given` maps node names and item paths to reused results. Nodes in `excluded` are skipped, or with `--up-to` have
+    already been removed from `plan`.
     """
 
     plan: Plan
@@ -62,6 +64,25 @@ class Selection:
         names = [path for path in self.given if "[" not in path]
         names += [f"{count} item{'s' * (count != 1)} of {name}" for name, count in items.items()]
         return ", ".join(names) or "no node"
+
+
+def select_targets(flow: Plan, targets: Sequence[str]) -> Selection:
+    """Select the nodes for `--up-to`. Raises UsageError unless every target is a top-level node of a DAG."""
+    block = flow.root
+    if is_async(block):
+        raise UsageError(
+            f"{flow.name} is an async flow, so it has no graph from which `--up-to` could select",
+            hint="give the flow a param that makes it return early",
+        )
+    for name in targets:
+        outer = name.partition("/")[0].partition("[")[0]
+        _check_name(block, outer, is_only=False)
+        if outer != name:
+            raise UsageError(f"{name} is inside another node", hint=f"use --up-to {outer}, which runs it as a whole")
+    plan = with_targets(flow, targets)
+    names = {node.name for node in block.nodes}
+    omitted = omitted_nodes(plan, names)
+    return Selection(plan, _ordered(block, names - omitted), {}, _ordered(block, omitted), None)
 
 
 async def select(
@@ -103,7 +124,7 @@ async def select(
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
     earlier = await find_previous_run(source, plan, params, required)
     steps = {step.path: step for step in earlier.steps}
-    items = [] if name == path else _other_items(earlier, steps[name], path)
+    items = [] if name == path else _other_items(earlier, name, path)
     indirect = set() if accept_changed else {node for node in rest if name in downstream_nodes(block, node)}
     reused = [step for step in earlier.steps if step.path in required | indirect]
     undone = await find_undone(source, earlier, [*reused, *items], accept_changed=accept_changed)
@@ -167,13 +188,14 @@ def _has_keys(block: Block, path: str) -> bool:
     return rest.find("]") == len(rest) - 1 and any(spec is not None and spec.each_key is not None for spec in maps)
 
 
-def _other_items(earlier: RunView, step: StepView, path: str) -> list[StepView]:
+def _other_items(earlier: RunView, name: str, path: str) -> list[StepView]:
     """Return the items to reuse when `path` is rerun. Raises UsageError if the earlier run had no such item."""
-    paths = [item.path for item in step.children]
+    items = [item for step in earlier.steps if step.path == name for item in step.children]
+    paths = [item.path for item in items]
     if path not in paths:
-        hint = f"it had {', '.join(paths[:8])}" if paths else f"rerun the whole map with --from {step.node}"
+        hint = f"it had {', '.join(paths[:8])}" if paths else f"rerun the whole map with --from {name}"
         raise UsageError(f"there was no {path} in run {earlier.run_id}", hint=hint)
-    return [item for item in step.children if item.status == "succeeded" and item.path != path]
+    return [item for item in items if item.status == "succeeded" and item.path != path]
 
 
 async def _check_unchanged(
@@ -214,30 +236,13 @@ def _check_output_files(earlier: RunView, plan: Plan, base: Path, results: dict[
 
 def _check_item_errors(earlier: RunView, plan: Plan, chosen: set[str], reused: list[StepView]) -> None:
     """Raise UsageError if a selected node reads the errors of a reused map, which are not carried over."""
-    read = {name for node in plan.root.nodes if node.name in chosen for name in _names_read(plan, node)}
+    read = {name for node in plan.root.nodes if node.name in chosen for name in names_read(plan, node)}
     for step in reused:
         if f"{step.node}.errors" in read and any(item.status in BAD for item in step.children):
             raise UsageError(
                 f"items of {step.node} failed in run {earlier.run_id}, and their errors cannot be reused",
                 hint=f"rerun with --from {step.node}, or keep them with `graft retry {earlier.run_id} --from NODE`",
             )
-
-
-def _names_read(plan: Plan, node: Node) -> set[str]:
-    """Return the variables that a node and its children read, such as `fetch.out`."""
-    names: set[str] = set()
-    waiting: list[Any] = [node]
-    while waiting:
-        item = waiting.pop()
-        if isinstance(item, tuple):
-            names.update(item[1:] if item[:1] == ("var",) else ())
-            waiting += item
-        elif attrs.has(type(item)):
-            waiting += (getattr(item, field.name) for field in attrs.fields(type(item)))
-        if isinstance(item, Action) and (index := item.opens()) is not None:
-            block = plan.blocks[index]
-            waiting += (*block.nodes, *block.finals)
-    return names
 
 
 def _needs(block: Block, name: str) -> set[str]:
@@ -253,6 +258,8 @@ def _check_name(block: Block, name: str, *, is_only: bool) -> None:
     names = [node.name for node in block.nodes]
     if name in names:
         return
+    if any(node.name == name for node in block.finals):
+        raise UsageError(f"{name} is a `finally` node", hint="name another node; `finally` nodes always run after it")
     if "/" in name or "[" in name:
         hint = "name a top-level node; it runs as a whole"
         outer = name.partition("[")[0]

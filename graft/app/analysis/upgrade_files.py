@@ -16,6 +16,7 @@ from graft.app.analysis.retry_preview import Migration, reopened_scopes
 from graft.app.analysis.reused_types import check_reused_types
 from graft.app.analysis.upgrade_preview import FAILED, plan_migration, upgrade_effects
 from graft.plan.actions import PythonAction
+from graft.plan.targets import with_same_targets
 from graft.statuses import FINAL
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ async def stale_steps(
 
     Without `may_import`, no annotation is read, so a result that may be a Decimal is rejected more often.
     """
+    plan = with_same_targets(run.plan, plan)
 
     def retained(changes: Sequence[FileChange], reasons: dict[str, str]) -> list[FileChange]:
         reused_paths = {

@@ -59,6 +59,7 @@ def upgrade_effects(
 
     `stale` gives the reason for each node that reruns because its files changed.
     """
+    plan = as_selected(view, plan)
     changes = {change.path: change for change in compare_plans(view.plan, plan, keep, stale or ())}
     yield from _UpgradePlanner(view, plan, changes, stale or {}).plan_block(plan.root, "")
     yield from (NodeEffect(path, "gone") for path, change in changes.items() if change.fate == "gone")

@@ -33,7 +33,7 @@ COMPILED, FLAGS, PROBLEM, INTERRUPTS = (f"graft.cli.{name}" for name in ("compil
 DEPLOYED = "graft.cli.deployed"  # a `Start` without params, if FLOW is the name of a deployed flow
 APP_FLOW = "graft.cli.app_flow"  # an `AppFlow`, if FLOW is the file or module of an app's flow
 NO_FLAGS = Flags((), ())
-LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias"})
+LATER_OPTIONS = frozenset({ENV_FILE, NAMESPACE, "--pdb", "--executor", "--alias", "--up-to"})
 """Options that existing flows may use as parameters. The parameter keeps the flag; the option has a variable."""
 
 

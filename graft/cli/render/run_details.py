@@ -190,6 +190,8 @@ def extra_fields(view: RunView) -> Iterator[str]:
     """Yield the run's remaining fields, such as `generation 2`. New fields appear here automatically."""
     if bundle := split_base(view.flow_base):
         yield f"bundle {bundle[0][:HASH_DIGITS]}"
+    if view.plan.up_to:
+        yield f"up to {', '.join(view.plan.up_to)}"
     if view.upgrades:
         yield f"plan {short_hash(view.plan)}"
     if view.tolerated:

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
 
 ALIAS_VARIABLE: Final = "GRAFT_ALIAS"
+UP_TO_VARIABLE: Final = "GRAFT_UP_TO"
 
 
 @click.command("run", cls=RunCommand)
@@ -65,6 +66,14 @@ ALIAS_VARIABLE: Final = "GRAFT_ALIAS"
     metavar="NAME",
     envvar=ALIAS_VARIABLE,
     help="A name for successive runs, which commands accept as @NAME. An unfinished run with this alias is reused.",
+)
+@click.option(
+    "--up-to",
+    type=StepName(),
+    metavar="NODE",
+    multiple=True,
+    envvar=UP_TO_VARIABLE,
+    help="Run NODE and its dependencies, and print its result instead of the outputs. May be repeated.",
 )
 @click.option(
     "--from",
@@ -142,6 +151,7 @@ def command(ctx: click.Context, /, **options: Any) -> int:
     if options["run_id"] is not None:
         check_id(options["run_id"])
     _check_alias(options)
+    _check_targets(ctx, options)
     if options.get("pdb"):
         _enable_post_mortem(is_attached=not (location.is_remote or options["detach"]))
     params = _params(ctx, compiled, flags, options["params_file"])
@@ -176,6 +186,20 @@ def _check_alias(options: dict[str, Any]) -> None:
     validate_alias(options["alias"], options["run_id"])
     if options["from_node"] or options["only"]:
         raise UsageError("--from and --only always start a new run, so they cannot be used with an alias")
+
+
+def _check_targets(ctx: click.Context, options: dict[str, Any]) -> None:
+    """Raise UsageError if `--up-to` does not go with the other options."""
+    # The variable names nodes of this flow, and not of the flows that its steps run.
+    os.environ.pop(UP_TO_VARIABLE, None)
+    if not options["up_to"]:
+        return
+    is_flag = ctx.get_parameter_source("up_to") is click.core.ParameterSource.COMMANDLINE
+    option = "--up-to" if is_flag else UP_TO_VARIABLE
+    if options["from_node"] is not None or options["only"] is not None:
+        raise UsageError(f"{option} cannot be used with --from or --only")
+    if options["alias"] is not None:
+        raise UsageError(f"{option} cannot be used with an alias, which names runs of the whole flow", hint="use --id")
 
 
 def _for_app(ctx: click.Context, compiled: Compiled, options: dict[str, Any]) -> Compiled:
@@ -245,6 +269,10 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
     if options["from_node"] is None and options["only"] is None:
         if options["accept_changed"]:
             raise UsageError("--accept-changed needs --from or --only")
+        if options["up_to"]:
+            from graft.app.analysis.selection import select_targets
+
+            return select_targets(compiled.plan, options["up_to"])
         return None
     if options["from_node"] is not None and options["only"] is not None:
         raise UsageError("--from and --only are mutually exclusive")
@@ -253,6 +281,11 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
 
     arguments = {name: options[name] for name in ("from_node", "only", "accept_changed")}
     base, location = compiled.base, options["location"]
+    if not (location.is_remote or os.path.exists(location.data)):
+        raise UsageError(
+            f"--from and --only need an earlier run, but there is no data directory {location.data}",
+            hint="use --up-to NODE to run a node and its dependencies, or --data DIR to select another directory",
+        )
     arguments["sees_files"] = not location.is_remote
     if options["deployed"]:
         from graft.cli.options.deployed_flow import select_deployed
@@ -274,15 +307,16 @@ def print_dry_run(compiled: Compiled, params: dict[str, Any], selection: Selecti
     """Print the parameters, then the nodes in dependency order with their stage numbers."""
     from graft.cli.render.plans import format_params, outline, outline_records
 
+    plan = compiled.plan if selection is None else evolve(compiled.plan, hooks=selection.plan.hooks)
     if as_json:
-        for record in outline_records(compiled.plan, selection):
+        for record in outline_records(plan, selection):
             out_json(record)
         return
     paint = Paint.of(sys.stdout)
     out(f"{paint(compiled.plan.name, 'bold')} would run (nodes with the same number run in parallel):")
     for name, text in format_params(compiled.plan, params):
         out(paint(f"  {name} = {text}", "dim"))
-    for line in outline(compiled.plan, selection):
+    for line in outline(plan, selection):
         out(styles.paint_line(line, paint))
 
 
@@ -304,7 +338,7 @@ def _start(
     run_id = options["run_id"] or new_run_id(plan.name, now_ms(), secrets.randbits(20))
     location: Location = options["location"]
     is_reused = False  # True once the alias has turned out to name an unfinished run
-    _mention_reuse(selection)
+    _mention_selection(selection)
 
     async def start(engine: Service) -> bool:
         """Start the run. Return False if a run with this id has already finished."""
@@ -357,6 +391,8 @@ def _start(
 
 def _with_options(start: Start, compiled: Compiled, selection: Selection | None, options: dict[str, Any]) -> Start:
     """Complete a start with what the command's options ask for."""
+    if start.plan.up_to:  # The plan already expresses that selection.
+        selection = None
     return evolve(
         start,
         given=selection.given if selection else {},
@@ -396,7 +432,10 @@ async def _check_anchors(engine: Service, selection: Selection | None) -> None:
         check_anchors(selection)
 
 
-def _mention_reuse(selection: Selection | None) -> None:
+def _mention_selection(selection: Selection | None) -> None:
+    if selection is not None and selection.plan.up_to:
+        total = len(selection.run) + len(selection.excluded)
+        note(f"running up to {', '.join(selection.plan.up_to)}: {len(selection.run)} of {total} nodes")
     if selection is not None and selection.source is not None:
         if selection.given or not selection.undone:
             note(f"reusing the results of {selection.reused_summary} {_describe_source(selection.source)}")
