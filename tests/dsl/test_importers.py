@@ -193,10 +193,10 @@ def test_choice_options_are_strings() -> None:
     assert draft.document["defaults"]["run"]["cwd"] == "${ params.github_workspace }/src"
 
 
-def simulate(draft: Any, path: Path, **mock: Any) -> Mapping[str, str]:
+def simulate(draft: Any, path: Path, outcome: str = "succeeded", **mock: Any) -> Mapping[str, str]:
     (path / "ci.toml").write_text(draft.text())
     run = play(path / "ci.toml", mock=mock)
-    assert run.status == "succeeded"
+    assert run.status == outcome
     return run.steps
 
 
@@ -248,7 +248,6 @@ def test_skips_propagate_between_jobs_but_not_steps(tmp_path: Path) -> None:
         "a/fourth": "succeeded",
         "b": "skipped",
         "c": "skipped",
-        "conclusion": "skipped",
     }
 
 
@@ -261,6 +260,21 @@ def test_a_condition_that_cannot_be_translated_is_false(condition: str) -> None:
         """)
     assert draft.document["nodes"]["a"]["when"] is False
     assert draft.notes
+
+
+def test_independent_jobs_keep_going_and_each_matrix_has_its_own_setting(tmp_path: Path) -> None:
+    draft = imported("""
+        jobs:
+          a: { steps: [{ run: "true" }] }
+          b: { strategy: { matrix: { n: [1, 2] } }, steps: [{ run: "true" }] }
+          c: { strategy: { matrix: { n: [1, 2] }, fail-fast: false }, steps: [{ run: "true" }] }
+          d: { needs: [a, b], steps: [{ run: "true" }] }
+    """)
+    assert draft.document["fail_fast"] is False
+    assert [job.get("fail_fast") for job in draft.document["nodes"].values()] == [None, True, False, None]
+    assert not draft.notes
+    statuses = simulate(draft, tmp_path, "failed", a={"errors": ["exit.1"]})
+    assert [statuses[name] for name in "abcd"] == ["failed", "succeeded", "succeeded", "skipped"]
 
 
 def test_string_condition_tests_for_non_empty() -> None:

@@ -90,6 +90,7 @@ ADVICE: dict[str, str] = {
     "schedule": _SCHEDULE,
     "cron": _SCHEDULE,
     "triggers": "add a top-level [[triggers]] table with `webhook`, `file` or `flow`",
+    "keep_going": "set `fail_fast = false` on the flow, a group or a map",
     "else": "add a second node with the opposite `when`",
     "switch": "add a node with `when` for each case",
     **dict.fromkeys(

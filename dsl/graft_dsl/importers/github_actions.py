@@ -80,27 +80,20 @@ _DEFAULT_RUNNER: Final = re.compile(r"ubuntu-[\w.-]+")
 # Emulation of GitHub's job isolation: a failure skips only dependent jobs, and each job has its own workspace.
 
 
-def contain_failures(document: Table) -> None:
-    """Let independent jobs finish after one has failed, and fail the run at the end."""
-    jobs: dict[str, Table] = document["nodes"]
+def _has_independent_jobs(jobs: dict[str, Table]) -> bool:
     ancestors = {name: _ancestors(name, jobs) for name in jobs}
-    working = [name for name, job in jobs.items() if any("value" not in step for step in _steps(job))]
-    contained = [
-        name
-        for name in working
-        if _can_fail(jobs[name])
-        and any(other not in ancestors[name] and name not in ancestors[other] for other in working)
-    ]
-    if not contained:
+    return any(other not in ancestors[name] and name not in ancestors[other] for name in jobs for other in jobs)
+
+
+def keep_going(document: Table) -> None:
+    """Let independent jobs finish after one has failed. A matrix still fails fast by default, as on GitHub."""
+    jobs: dict[str, Table] = document["nodes"]
+    if not _has_independent_jobs(jobs):
         return
-    for name in contained:
-        jobs[name]["on_failure"] = "continue"
+    document["fail_fast"] = False
     for job in jobs.values():
-        if len(job.get("needs", ())) > 1:
-            job["join"] = "all_succeeded"
-    failed = " or ".join(f"{node_text(name)}.status in ['failed', 'timed_out']" for name in contained)
-    statuses = ", ".join(f"{name} ${{ {node_text(name)}.status }}" for name in contained)
-    document["finally"] = {unique_name("conclusion", jobs): {"when": failed, "fail": f"a job failed: {statuses}"}}
+        if "matrix" in job or "for_each" in job:
+            job.setdefault("fail_fast", True)
 
 
 def flag_shared_workspace(draft: Draft) -> None:
@@ -131,12 +124,6 @@ def _steps(node: Table) -> Iterator[Table]:
         yield node
     for inner in node.get("nodes", {}).values():
         yield from _steps(inner)
-
-
-def _can_fail(node: Table) -> bool:
-    if "on_failure" in node:
-        return False
-    return "nodes" not in node or "timeout" in node or any(map(_can_fail, node["nodes"].values()))
 
 
 # Validation of the parts of a workflow file that the importer relies on.
@@ -266,7 +253,7 @@ class _Importer:
             document["concurrency"] = concurrency
         document["defaults"] = {"env": {"CI": "true"} | env, "run": self._defaults}
         document["nodes"] = nodes
-        contain_failures(document)
+        keep_going(document)
         flag_shared_workspace(self._draft)
         replace_invalid_parts(self._draft)
         return self._draft
@@ -374,6 +361,8 @@ class _Importer:
         matrix = _normalize_matrix(strategy.get("matrix"))
         if matrix is None:
             return []
+        if "fail-fast" in strategy and not self._read_flag(strategy, "fail-fast", table):
+            node["fail_fast"] = False
         if (
             not isinstance(matrix, dict)
             or "${{" in str(matrix)
@@ -395,10 +384,6 @@ class _Importer:
             node["max_parallel"] = max_parallel
         elif max_parallel is not None:
             self._draft.add_note(table, f"`max-parallel: {max_parallel}` must be a constant")
-        if strategy.get("fail-fast", True) is not True:
-            self._draft.add_note(
-                table, "`fail-fast: false`: `tolerate` keeps other items running, but also lets the node succeed"
-            )
         return items
 
     def _limits(self, source: dict[str, Any], node: dict[str, Any], table: Path) -> None:

@@ -93,6 +93,13 @@ def _check_async_flow(checks: CheckContext, block: BlockDecl, node: NodeDecl) ->
     """Reject anything next to the function of an async flow, whose scope belongs to the steps that it calls."""
     if not node.keys.get("async_flow"):
         return
+    if not checks.flow.fail_fast:
+        checks.flow.report.error(
+            "GR035",
+            "an async flow cannot have `fail_fast`",
+            ("fail_fast",),
+            suggestion="catch the error of each step, or put the steps in a `def` flow and await that",
+        )
     is_alone = block is checks.flow.root and list(block.nodes.values()) == [node] and not block.finals
     if not is_alone or checks.flow.state or node.written.keys() - {"python", "with", "async_flow", "doc", "runs_on"}:
         checks.flow.report.error(

@@ -451,9 +451,7 @@ class _FlowReader:
                 if modifier.requires is not None and not self.has_key(node, modifier.requires):
                     self.report.error("GR023", f"{quoted(key)} requires `{modifier.requires}`", at, part="key")
                 if key == "fail_fast" and kind not in ("nodes", BROKEN) and not node.is_mapped:
-                    owner = (
-                        "the sub-flow itself" if kind == "flow" else "the flow, above the first table of a TOML file"
-                    )
+                    owner = "the sub-flow itself" if kind == "flow" else "the flow; in TOML, above the first table"
                     problem = "`fail_fast` requires a group, `for_each` or `matrix`"
                     self.report.error("GR023", problem, at, part="key", suggestion=f"set it on {owner}")
         else:

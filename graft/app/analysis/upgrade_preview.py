@@ -18,7 +18,7 @@ from graft.errors import RunConflict
 from graft.plan.calls import is_function
 from graft.plan.migration import NodeChange, align_plan, compare_plans, nodes_of, short_hash
 from graft.plan.undo_blocks import undone_path
-from graft.statuses import FINAL, NOT_SELECTED
+from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -113,6 +113,8 @@ class _UpgradePlanner:
         """Record steps. Those in a scope that has succeeded and stays closed are kept, even if they failed."""
         for step in steps:
             path = plan_path(step.path)
+            if step.reason == BLOCKED_BY_FAILURE and not (self._is_finished or is_kept):
+                continue  # The new plan decides whether it is still blocked.
             if (step.started_at or step.status in ("succeeded", "skipped")) and undone_path(step.path) is None:
                 self._statuses.setdefault(path, set()).add("succeeded" if is_kept else step.status)
             change = self._changes.get(path)

@@ -80,6 +80,7 @@ def draw_plan(rng: SplitMix, *, is_flat: bool = False) -> Plan:
     if not is_flat:
         generator.need_machines()
     generator.catch_in_finally()
+    generator.keep_going()
     return Plan("p", tuple(generator.blocks), hooks=hooks)
 
 
@@ -196,6 +197,18 @@ class _PlanGenerator:
                 ends: Any = self.rng.choice((None, "failed"))
                 handler = evolve(second, needs=(), after=(first.name,), ends=ends)
                 self.blocks[number] = evolve(block, finals=(caught, handler))
+
+    def keep_going(self) -> None:
+        """Turn `fail_fast` off in some flows, and override it in some groups and maps."""
+        rate = self.rng.choice((0, 0, 500, 900))
+        for number, block in enumerate(self.blocks):
+            nodes = tuple(self._with_fail_fast(node, rate // 2) for node in block.nodes)
+            keeps_going = block.kind == "flow" and self.rng.chance(rate)
+            self.blocks[number] = evolve(block, nodes=nodes, fail_fast=not keeps_going)
+
+    def _with_fail_fast(self, node: Node, rate: int) -> Node:
+        is_eligible = node.for_each is not None or isinstance(node.action, GroupAction)
+        return evolve(node, fail_fast=self.rng.chance(300)) if is_eligible and self.rng.chance(rate) else node
 
     def hooks(self) -> tuple[Node, ...]:
         rate = self.rng.choice(RATES)

@@ -24,9 +24,11 @@ class FlatFlow:
     `outcome` is the run's status, or "" while it is undecided.
     """
 
-    def __init__(self, nodes: Iterable[Node], *, is_last: bool = False) -> None:
+    def __init__(self, nodes: Iterable[Node], *, is_last: bool = False, fail_fast: bool = True) -> None:
         self.nodes = {node.name: node for node in nodes}
         self.is_last = is_last
+        self.fail_fast = fail_fast
+        self.blocked: set[str] = set()  # nodes downstream of an uncaught failure
         self.status = dict.fromkeys(self.nodes, "waiting")
         self.losers: set[str] = set()  # race losers
         self.caught: set[str] = set()  # handlers that were triggered
@@ -71,12 +73,22 @@ class FlatFlow:
             handler = next((catch.to for catch in node.catch if any(matches(on, error) for on in catch.on)), None)
             if handler is not None:
                 self.caught.add(handler)
+            elif node.on_failure == "fail" and not self.fail_fast:
+                self.outcome = "failed"
+                self._block_after(node)
             elif node.on_failure == "fail":
                 self.outcome, self.is_ending = "failed", not self.is_last
         if status == "cancelled" and node.name not in self.losers and not self.is_last:
             self.outcome = self.outcome or "cancelled"
         if node.ends == "failed" and status != "skipped":
             self.outcome = "failed"
+
+    def _block_after(self, node: Node) -> None:
+        handlers = {catch.to for catch in node.catch}
+        for other in self.nodes.values():
+            if other.name not in self.blocked and (node.name in (*other.needs, *other.after) or other.name in handlers):
+                self.blocked.add(other.name)
+                self._block_after(other)
 
     def _propagate(self) -> None:
         """Propagate statuses to a fixed point."""
@@ -90,6 +102,8 @@ class FlatFlow:
                         self._cancel_losers(node)
 
     def _next(self, node: Node) -> str:
+        if node.name in self.blocked:
+            return "skipped"
         catchers = [other.name for other in self.nodes.values() if any(catch.to == node.name for catch in other.catch)]
         others = [self.status[name] for name in node.after if name not in catchers]
         if catchers:

@@ -213,7 +213,8 @@ def run_world(world: EngineWorld) -> None:
 def check_rules(world: EngineWorld) -> None:
     """Compare the step statuses with the reference model."""
     root, statuses = world.trial.plan.root, world.statuses()
-    body, finals = FlatFlow(root.nodes), FlatFlow(root.finals, is_last=True)
+    body = FlatFlow(root.nodes, fail_fast=root.fail_fast)
+    finals = FlatFlow(root.finals, is_last=True)
     for flow in (body, finals):
         flow.evaluate(end for end in world.ends if end[0] in flow.nodes)
         actual = {name: statuses.get(name, "cancelled") for name in flow.nodes}
