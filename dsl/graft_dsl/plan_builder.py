@@ -9,15 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from attrs import evolve
 
-from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry
+from graft.plan import Block, Catch, DeclaredSecret, ForEach, Node, Plan, Repeat, Retry, Tree
 from graft.plan.actions import PythonAction
 from graft.plan.placement import LOCAL_EXECUTORS
 from graft.plan.validators import add_validators
 from graft_dsl.checks.affinity import build_affinity
 from graft_dsl.checks.cache import build_cache
+from graft_dsl.checks.limits import limit_templates
 from graft_dsl.checks.resources import build_concurrency, build_priority, build_uses
-from graft_dsl.declarations import MISSING, BlockDecl, FlowDecl, NodeDecl, ParamDecl
+from graft_dsl.declarations import MISSING, BlockDecl, Expr, FlowDecl, NodeDecl, ParamDecl
 from graft_dsl.kinds import KINDS
 from graft_dsl.kinds.commands import EMPTY, tree
 
@@ -86,6 +88,11 @@ def _node(flow: FlowDecl, node: NodeDecl, numbers: dict[int, int]) -> Node:
         action = PythonAction(node.keys["python"], tree(node.keys.get("with")) or EMPTY, role="flow")
         return Node(node.name, action, retry=Retry(attempts=1), runs_on=_pairs(node.keys.get("runs_on", {})))
     fields: dict[str, Any] = {key: _node(flow, attached, numbers) for key, attached in node.attached.items()}
+    limits = {key: expr.tree for key, expr in limit_templates(node).items()}
+    for name in node.attached:  # A step evaluates the limits of its undo and its check.
+        limits |= {f"{name}.{key}": limit for key, limit in fields[name].computed_limits}
+        fields[name] = evolve(fields[name], computed_limits=())
+    fields["computed_limits"] = _pairs(limits)
     if node.of is None:
         fields["needs"] = tuple(node.needs)
     elif "runs_on" in node.step.keys:
@@ -109,12 +116,21 @@ def _executor_options(options: dict[str, Any]) -> tuple[tuple[str, Any], ...]:
     return _pairs(options | {"time": math.ceil(options["time"] / 1000)} if "time" in options else options)
 
 
+def _constant(limit: int | Expr | None) -> int | None:
+    """Return a limit unless it is a template, which goes into `Node.computed_limits`."""
+    return None if isinstance(limit, Expr) else limit
+
+
+def _artifacts(patterns: list[str | Expr]) -> tuple[str | Tree, ...]:
+    return tuple(pattern.tree if isinstance(pattern, Expr) else pattern for pattern in patterns)
+
+
 def _for_each(node: NodeDecl) -> ForEach:
     tolerate, percent = node.keys.get("tolerate", (0, False))
     return ForEach(
         items=node.keys["for_each"].tree,
         name=node.keys.get("as", "item"),
-        max_parallel=node.keys.get("max_parallel"),
+        max_parallel=_constant(node.keys.get("max_parallel")),
         tolerate=tolerate,
         tolerate_percent=percent,
         each_key=tree(node.keys.get("each_key")),
@@ -122,7 +138,7 @@ def _for_each(node: NodeDecl) -> ForEach:
 
 
 def _repeat(options: dict[str, Any]) -> Repeat:
-    return Repeat(options["until"].tree, options["max"], options.get("every", 0))
+    return Repeat(options["until"].tree, _constant(options["max"]) or 1, _constant(options.get("every")) or 0)
 
 
 def _retry(options: dict[str, Any]) -> Retry:
@@ -141,10 +157,11 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     **{key: (key, None) for key in ("join", "on_failure", "ends", "returns", "doc", "effect", "expands")},
     "trust_check": ("trust_check", None),
     "fail_fast": ("fail_fast", None),
-    **{key: (f"{key}_ms", None) for key in ("timeout", "total_timeout", "queue_timeout", "heartbeat", "check_delay")},
+    **{key: (f"{key}_ms", None) for key in ("total_timeout", "queue_timeout", "heartbeat", "check_delay")},
     **{key: (key, _pairs) for key in ("labels", "runs_on")},
     "executor": ("executor", lambda name: "" if name in LOCAL_EXECUTORS else name),
     "executor_options": ("executor_options", _executor_options),
+    "timeout": ("timeout_ms", _constant),
     "when": ("when", tree),
     "catch": ("catch", lambda options: tuple(Catch(tuple(entry["on"]), entry["to"]) for entry in options)),
     "retry": ("retry", _retry),
@@ -153,7 +170,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "concurrency": ("concurrency", build_concurrency),
     "affinity": ("affinity", build_affinity),
     "cache": ("cache", build_cache),
-    "artifacts": ("artifacts", tuple),
+    "artifacts": ("artifacts", _artifacts),
     "resources": ("resources", lambda options: tuple(entry for entry in _pairs(options) if entry[1])),
 }
 """Node key -> (`Node` field, converter)."""

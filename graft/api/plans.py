@@ -59,8 +59,11 @@ def _check(record: Any) -> None:
             _check_number(field.name, value, 1 if field.name in POSITIVE else 0)
         elif hint.startswith("Type"):
             _check_type(value)
+        elif field.name == "computed_limits":
+            for _, tree in value:
+                free_vars(tree)
         elif "Tree" in hint:
-            for tree in value if isinstance(record, Cache) else (value,):
+            for tree in value if isinstance(record, Cache) or field.name == "artifacts" else (value,):
                 if not isinstance(tree, str):
                     free_vars(tree)
 

@@ -19,6 +19,7 @@ from graft.engine.records import ClusterConfig, LastHeartbeat, Peer, ReleaseFlow
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
+from graft.plan.computed_limits import LimitValues
 from graft.plan.queueing import Queueing
 
 VERSION: Final = 1  # of the encoding
@@ -125,6 +126,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
     For a loop, `number` is the iteration count. `priority` and the concurrency `key` apply to steps that proceed.
     `flow_key` is set if an async flow calls a flow that has `concurrency`, and only from `RULES` 10 on.
+    `limits` holds the values of `Node.computed_limits`, which only plans of cluster version 14 have.
     """
 
     scope: int
@@ -138,6 +140,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     priority: int = 0
     key: str = ""
     flow_key: str | None = None
+    limits: LimitValues = ()
 
 
 class FirstSignal(NamedTuple):

@@ -13,6 +13,7 @@ from graft.plan import Block, Concurrency, Node, Plan, Tree, decode, plan_hash
 from graft.plan.actions import ValueAction, evaluated_fields
 from graft.plan.apps import APP_SLOT
 from graft.plan.calls import is_async
+from graft.plan.computed_limits import limits_at
 from graft.plan.hooks import hook_plan
 from graft.plan.joins import RULES
 from graft.plan.placement import anchor_names
@@ -281,6 +282,8 @@ def is_item(node: Node, level: int) -> bool:
 def needs_decision(node: Node, level: int) -> bool:
     """Return whether a step at this level of a node has expressions to evaluate before it can proceed."""
     if level == 0 and node.when is not None:
+        return True
+    if node.computed_limits and limits_at(node, level):
         return True
     waits = node.priority is not None or node.concurrency is not None
     if (

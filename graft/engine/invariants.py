@@ -14,6 +14,7 @@ from graft.engine.backlog import rows
 from graft.engine.commands import FAIR_RULES
 from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
+from graft.engine.limits import step_timeout
 from graft.engine.operations import answers, key_choice, releases
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step, attempt_marker
 from graft.engine.scheduler.concurrency import is_held_by_caller
@@ -435,7 +436,7 @@ def timers_match_statuses(s: State) -> None:
         waits_for_slot = step.status == "queued" or s.is_stranded(step)
         limit = s.node_of(step).queue_timeout_ms if waits_for_slot else None
         if limit is None and s.is_stranded(step):  # see `queue_timeout.follow_host_failure`
-            limit = s.node_of(step).timeout_ms
+            limit = step_timeout(s, step)
         is_due = limit is not None or step.status == "backing_off" or step.reason in (BETWEEN_ITERATIONS, CHECK_DELAYED)
         is_due = is_due or step.is_finishing
         is_due = is_due or step.awaits_thread

@@ -8,9 +8,11 @@ regardless of how many came before. The loop's result is read from its last iter
 from __future__ import annotations
 
 from graft.engine import errors, steps
+from graft.engine.limits import scope_limit
 from graft.engine.records import Scope, Step
 from graft.engine.state import State
 from graft.plan import Repeat
+from graft.plan.computed_limits import REPEAT_EVERY, REPEAT_MAX
 from graft.statuses import BAD, BETWEEN_ITERATIONS
 
 
@@ -20,9 +22,11 @@ def start(s: State, scope: Scope) -> None:
 
 
 def repeat_of(s: State, scope: Scope) -> Repeat:
+    """Return a loop's settings, with the values of those that are computed."""
     repeat = s.graph_of(scope).nodes[scope.node].repeat
     assert repeat is not None, f"the node of {scope} has no `repeat`"
-    return repeat
+    iterations = scope_limit(s, scope, REPEAT_MAX, repeat.max)
+    return Repeat(repeat.until, iterations, scope_limit(s, scope, REPEAT_EVERY, repeat.every_ms))
 
 
 def start_iteration(s: State, scope: Scope, delay_ms: int = 0) -> None:

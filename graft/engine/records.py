@@ -24,6 +24,7 @@ from graft.errors import StoreFormatUnknown
 from graft.plan import ErrorRecord
 from graft.plan.apps import APP_SLOT, VACANCY_MS
 from graft.plan.calls import Parking
+from graft.plan.computed_limits import LimitValues
 from graft.statuses import ANSWERS, AWAITING, AWAITS_THREAD, DEADLINE, FINAL
 
 VERSION: Final = 1  # of the encoding
@@ -687,6 +688,7 @@ class Step(Record):
     returned_thread: int = 0  # the marker of a thread that ended before its attempt settled
     custody: Custody | None = None  # of its latest attempt, until the worker has reported that attempt's end
     thread_grace_ms: int = 0  # the grace period of the workers that run its `threads`
+    limits: LimitValues = ()  # see `graft.engine.limits`
 
     def key(self) -> bytes:
         return step_key(self.run, self.scope, self.ordinal)

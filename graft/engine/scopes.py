@@ -79,6 +79,7 @@ from graft.engine.commands import Decision
 from graft.engine.effects import Decide, RunEnded
 from graft.engine.graph import AFTER, CATCH
 from graft.engine.lifecycle import ENDING
+from graft.engine.limits import scope_limit, step_timeout
 from graft.engine.operations import answers, handover, interaction, peer_waits, releases
 from graft.engine.records import (
     ITEMS,
@@ -100,6 +101,7 @@ from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
 from graft.plan.calls import is_function
+from graft.plan.computed_limits import MAX_PARALLEL
 from graft.plan.hooks import ANOMALY_EVENT
 from graft.plan.joins import READY, RULES
 from graft.statuses import (
@@ -182,7 +184,7 @@ def _open(s: State, item: tuple[Step, Decision | None]) -> None:
 def timeout_of(s: State, scope: Scope) -> int | None:
     """Return the shorter of the block's timeout and the parent node's."""
     parent = s.parent_of(scope)
-    own = None if parent is None or scope.added else s.node_of(parent).timeout_ms  # a task's timeout is per attempt
+    own = None if parent is None or scope.added else step_timeout(s, parent)  # a task's timeout is per attempt
     limits = (s.graph_of(scope).block.timeout_ms, own)
     return min((limit for limit in limits if limit is not None), default=None)
 
@@ -219,7 +221,8 @@ def set_map_limits(s: State, scope: Scope) -> None:
     """Set a map's parallelism and failure tolerance from its node. Running items are unaffected."""
     for_each = s.graph_of(scope).nodes[scope.node].for_each
     assert for_each is not None, f"{scope} maps a node that has no items"
-    slots, tolerate = for_each.max_parallel or 0, for_each.tolerate
+    slots = scope_limit(s, scope, MAX_PARALLEL, for_each.max_parallel or 0)
+    tolerate = for_each.tolerate
     scope.slots = slots and max(slots, scope.open)
     scope.tolerate = scope.total * tolerate // 100 if for_each.tolerate_percent else tolerate
 

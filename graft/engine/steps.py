@@ -78,6 +78,7 @@ from graft.engine.graph import (
     needs_decision,
 )
 from graft.engine.lifecycle import ENDING
+from graft.engine.limits import inherited_limits
 from graft.engine.operations.interaction import reset_stream
 from graft.engine.records import (
     ARTIFACTS,
@@ -204,6 +205,7 @@ def create(s: State, scope: Scope, ordinal: int) -> Step:
         step.inner_orphans = previous.inner_orphans
         step.affinity = previous.affinity
         step.peer = previous.peer
+        step.limits = inherited_limits(previous)
         if s.plan_in(scope).anchors:  # it may succeed without another attempt
             step.ran_on = previous.ran_on
     s.add(step)
@@ -346,6 +348,9 @@ def apply_decision(s: State, step: Step, decision: Decision) -> None:
     if decision.priority:
         s.edit(step)
         step.priority = decision.priority
+    if decision.limits:
+        s.edit(step)
+        step.limits = decision.limits
     match decision.kind:
         case "go" | "params":
             proceed(s, step, s.node_of(step), decision)

@@ -14,6 +14,7 @@ from graft.engine.graph import is_task
 from graft.engine.records import NONE, OUT, UNDO, UNDO_INPUTS, Scope, Step, value_key
 from graft.engine.state import State
 from graft.plan.calls import is_function
+from graft.plan.computed_limits import attached_limits
 from graft.statuses import FINALLY_FAILED, NOTHING_TO_UNDO, REUSED
 
 
@@ -56,6 +57,7 @@ def start_step(s: State, step: Step) -> None:
         _open(s, step, inner)
     else:
         s.edit(step)
+        step.limits = attached_limits(origin.limits, "undo")
         step.threads = origin.threads
         step.thread_grace_ms = origin.thread_grace_ms
         if not uncertainty.hold_undo(s, step, origin):

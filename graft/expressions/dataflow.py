@@ -20,6 +20,7 @@ from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
 from graft.plan.actions import Action, FlowAction, GroupAction, PythonAction, ValueAction, evaluated_fields
 from graft.plan.calls import is_async
+from graft.plan.computed_limits import MAX_PARALLEL
 from graft.plan.python_types import ITERATED, KEYS, ValuePath
 from graft.plan.validators import is_validator, validator_name
 
@@ -176,10 +177,13 @@ class PlanDataflow:
         for tree in (
             *trees,
             node.priority,
+            *node.artifacts,
             node.for_each and node.for_each.each_key,
             *(node.cache.key if node.cache else ()),
         ):
             self._scan(tree, site)
+        for key, limit in node.computed_limits:
+            self._scan(limit, outer if key == MAX_PARALLEL else site)
         self._sites[id(node.action)] = site
         if isinstance(node.action, PythonAction):
             self._scan_argument(node.action.target, node.action.with_, (), site)

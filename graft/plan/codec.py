@@ -55,6 +55,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
         "local_executor": 11,
         "affinity": 11,
         "check_delay_ms": 14,
+        "computed_limits": 14,
         "fail_fast": 14,
     },
     ForEach: {"each_key": 3},
@@ -69,6 +70,9 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
 
 FILES_SINCE: Final = 5
 """The cluster version that introduced `output = "files"`."""
+
+ARTIFACT_TEMPLATES_SINCE: Final = 14
+"""The cluster version that introduced templates in `artifacts`."""
 
 PYTHON_FORM_SINCE: Final = 11
 """The cluster version that introduced the `python` expression form."""
@@ -204,7 +208,8 @@ def node_version(node: Node) -> int:
     texts = [getattr(node.action, name, "") for name in ("command", "cwd", "output_path")]
     scratch = WORKSPACES_SINCE if f"${SCRATCH_VARIABLE}" in f"{texts}{node.artifacts}" else 1
     url = SECRET_URL_SINCE if "('var', 'secrets." in str(getattr(node.action, "url", "")) else 1
-    return max(node.action.since, url, output, scratch, RULES[node.join].since, *records, *inner)
+    templates = 1 if all(isinstance(pattern, str) for pattern in node.artifacts) else ARTIFACT_TEMPLATES_SINCE
+    return max(node.action.since, url, templates, output, scratch, RULES[node.join].since, *records, *inner)
 
 
 def _fields_version(record: Any) -> int:

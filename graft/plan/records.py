@@ -221,7 +221,7 @@ class Node:
     check: Node | None = None  # determines whether an uncertain step had its effect
     undo: Node | None = None  # compensation, run if its scope fails
     cache: Cache | None = None
-    artifacts: tuple[str, ...] = ()  # globs of files to store, relative to the working directory
+    artifacts: tuple[str | Tree, ...] = ()  # globs of files to store, relative to the working directory
     expands: bool = False  # its steps may add nodes to the run (`graft.plan.added_nodes`)
     key: str = ""  # custom idempotency key of an added node
     resources: Amounts = ()  # machine resources per attempt
@@ -232,6 +232,7 @@ class Node:
     affinity: tuple[AffinityRule, ...] = ()
     check_delay_ms: int | None = None  # from the end of an attempt until a negative `check` counts
     fail_fast: bool | None = None  # of its map and its group; None inherits from the enclosing scope
+    computed_limits: tuple[tuple[str, Tree], ...] = ()  # see `graft.plan.computed_limits`
 
     @property
     def requests_process(self) -> bool:

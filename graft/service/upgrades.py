@@ -37,6 +37,7 @@ from graft.expressions.trees import free_vars
 from graft.plan import Block, Node, Plan, Tree, plan_hash
 from graft.plan.actions import FlowAction, WaitAction
 from graft.plan.added_nodes import GROUP
+from graft.plan.computed_limits import REPEAT_EVERY, REPEAT_MAX, TIMEOUT, expression_of
 from graft.plan.joins import DEFAULT_JOIN, READY, RULES
 from graft.plan.migration import align_plan, compare_plans, definition, nodes_of, nodes_to_rerun, short_hash
 from graft.plan.partial_runs import isolate_like
@@ -270,6 +271,8 @@ def _check_gate(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:
 def _control(node: Node, key: str) -> object:
     if key == "for_each" and node.for_each is not None:  # `max_parallel` is free
         return node.for_each.items, node.for_each.name, node.for_each.tolerate, node.for_each.tolerate_percent
+    if key == "repeat":
+        return node.repeat, expression_of(node, REPEAT_MAX), expression_of(node, REPEAT_EVERY)
     return getattr(node, key)
 
 
@@ -285,9 +288,11 @@ def _check_wait(before: Node, after: Node) -> set[str]:
         raise _Bypass("widen or remove its `by`")
     is_fatal = new.on_timeout == "fail" and after.on_failure == "fail" and not after.catch
     is_same = (old.on_timeout, old.default, before.timeout_ms) == (new.on_timeout, new.default, after.timeout_ms)
+    timeout = expression_of(after, TIMEOUT)
+    is_same = is_same and expression_of(before, TIMEOUT) == timeout
     if not (is_fatal or is_same):
         raise _Bypass("change its `timeout` or `on_timeout`")
-    return _names_in(new.default)
+    return _names_in(new.default) | _names_in(None if is_fatal else timeout)
 
 
 def _check_inside(old: _Graph, new: _Graph, path: tuple[str, ...]) -> set[str]:

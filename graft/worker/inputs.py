@@ -58,7 +58,8 @@ def names_read(node: Node, *, has_state: bool = False) -> tuple[str, ...]:
     If the flow `has_state`, a class node may read that too.
     """
     keys = () if node.cache is None else [part for part in node.cache.key if isinstance(part, tuple)]
-    names = set().union(*map(free_vars, (*trees_of(node), *keys)))
+    patterns = [pattern for pattern in node.artifacts if isinstance(pattern, tuple)]
+    names = set().union(*map(free_vars, (*trees_of(node), *keys, *patterns)))
     if node.cache is not None and node.repeat is not None:
         names.add("index")
     if has_state and isinstance(node.action, PythonAction):

@@ -24,7 +24,9 @@ from graft_dsl.suggest import quoted
 
 FIELDS = frozenset(NODE_FIELDS)
 EdgeKind = Literal["need", "after", "catch"]
-PRE_LOOP_KEYS = frozenset({"for_each", "when", "each_key"})
+PRE_MAP_KEYS = frozenset({"for_each", "when", "max_parallel"})
+"""Keys evaluated before a map has items."""
+PRE_LOOP_KEYS = PRE_MAP_KEYS | {"each_key", "repeat.every", "repeat.max"}
 """Keys evaluated before the first iteration of `repeat`."""
 
 
@@ -86,7 +88,7 @@ def item_names(block: BlockDecl, node: NodeDecl, key: str = "with") -> dict[str,
     """Return the item variables visible under `key` of `node`, each with the node that binds it."""
     items: dict[str, NodeDecl] = {}
     mapped = node.step
-    if mapped.is_mapped and key not in ("for_each", "when"):
+    if mapped.is_mapped and key not in PRE_MAP_KEYS:
         items[mapped.keys.get("as", "item")] = mapped
     scope: BlockDecl | None = block
     while scope is not None and scope.owner is not None:
@@ -106,7 +108,7 @@ def index_source(block: BlockDecl, node: NodeDecl, key: str) -> tuple[NodeDecl, 
     own = node.step
     if "repeat" in own.written and key not in PRE_LOOP_KEYS:
         return own, "loop"
-    if own.is_mapped and key not in ("for_each", "when"):
+    if own.is_mapped and key not in PRE_MAP_KEYS:
         return own, "map"
     scope: BlockDecl | None = block
     while scope is not None and scope.owner is not None:
@@ -247,6 +249,8 @@ def _report_self_reference(report: DiagnosticReport, node: NodeDecl, waiting: No
         hint = "read it in another node, or use `repeat` to read the previous iteration's result"
         if "repeat" in node.written:
             hint = "only the previous iteration's `out` is available, and not in `when` or `for_each`"
+            if leaf.key in ("max_parallel", "repeat.every", "repeat.max"):
+                hint = f"`{leaf.key}` is evaluated once, before the first iteration"
     else:
         text = f"{quoted(node.name)} is inside the group {quoted(waiting.name)} and cannot read its {quoted(ref)}"
         hint = "read the nodes of the group directly by name"

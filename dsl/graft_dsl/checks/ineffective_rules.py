@@ -142,7 +142,7 @@ def _deadlines(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> Iterator[Fin
     """Find timeouts that are longer than an enclosing one."""
     enclosing = _scope_timeouts(flow, block, node)
     for key in _DEADLINES:
-        if key not in node.written or key not in node.keys:
+        if key not in node.written or not _is_constant(node, key):
             continue
         limits = [*enclosing, *_own_limits(node, key)]
         shorter = [(time, description) for time, description in limits if time < node.keys[key]]
@@ -163,8 +163,17 @@ _ENCLOSING = {
 """Timeout key -> the keys of the same step that enclose it."""
 
 
+def _is_constant(node: NodeDecl, key: str) -> bool:
+    """Return whether a node has this timeout, and not as a template."""
+    return isinstance(node.keys.get(key), int)
+
+
 def _own_limits(node: NodeDecl, key: str) -> list[tuple[int, str]]:
-    return [(node.keys[outer], f"the step's own `{outer}`") for outer in _ENCLOSING.get(key, ()) if outer in node.keys]
+    return [
+        (node.keys[outer], f"the step's own `{outer}`")
+        for outer in _ENCLOSING.get(key, ())
+        if _is_constant(node, outer)
+    ]
 
 
 def _scope_timeouts(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> list[tuple[int, str]]:
@@ -177,7 +186,7 @@ def _scope_timeouts(flow: FlowDecl, block: BlockDecl, node: NodeDecl) -> list[tu
             timeouts += [(flow.timeout_ms, "the `timeout` of the flow")] if flow.timeout_ms is not None else []
             break
         for key in ("timeout", "total_timeout"):
-            if key in scope.owner.keys:
+            if _is_constant(scope.owner, key):
                 timeouts.append((scope.owner.keys[key], f"the `{key}` of the group {quoted(scope.owner.name)}"))
         inner, scope = scope.owner, scope.parent
     return timeouts

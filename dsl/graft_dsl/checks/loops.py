@@ -58,7 +58,7 @@ def find_ineffective_repeat(
             f"this condition never changes: it reads neither {quoted(node.name + '.out')} nor `index`",
             None,
         )
-    if total is not None and every >= total:
+    if total is not None and isinstance(every, int) and every >= total:
         yield (
             ("repeat", "every"),
             f"there is no second iteration: `total_timeout` expires after {render_duration(total)}",

@@ -23,6 +23,7 @@ from graft_dsl.checks.dependencies import resolve_node
 from graft_dsl.checks.effects import check_effects
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.checks.inheritance import inherit_cwd_and_env, inherit_executor, inherit_result_format
+from graft_dsl.checks.limits import check_limits
 from graft_dsl.checks.loops import check_each_key, check_until
 from graft_dsl.checks.reachability import mark_skippable
 from graft_dsl.checks.resources import check_flow_concurrency, check_node_resources
@@ -86,6 +87,7 @@ class _Checker:
             check_each_key(self.typing, block, node)
         if "retry" in node.written or "catch" in node.written:
             self.check_patterns(node)
+        check_limits(self.typing, block, node)
         check_node_resources(self.flow, self.typing, block, node)
         node.each = out
         node.out = out if items is None else self.map_type(node, items, out)

@@ -280,18 +280,21 @@ CODES: tuple[Code, ...] = (
     code(
         "GR026",
         "value must be a constant",
-        "Names, included files, timeouts and defaults are fixed at compile time, so they cannot contain expressions.",
+        """
+        Names, included files, the defaults of params and most limits are fixed at compile time. A node's `timeout`,
+        `max_parallel`, `priority`, `repeat.every` and `repeat.max` can be templates.
+        """,
         """
         [params.t]
         type = 'duration'
         [nodes.a]
         run = 'true'
-        timeout = '${ params.t }'
+        total_timeout = '${ params.t }'
         """,
         """
         [nodes.a]
         run = 'true'
-        timeout = '5s'
+        total_timeout = '5s'
         """,
     ),
     code(

@@ -85,7 +85,7 @@ def _expression(text: str | None, shape: Shape) -> str | None:
     if text is None:
         return None
     start = text.rfind("${")
-    if start > text.rfind("}") and isinstance(shape, _COMPUTED):
+    if start > text.rfind("}") and (isinstance(shape, _COMPUTED) or getattr(shape, "or_template", False)):
         return text[start + 2 :]
     return text if isinstance(shape, _BARE) and start < 0 else None
 

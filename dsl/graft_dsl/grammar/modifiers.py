@@ -94,8 +94,10 @@ _RETRY = Fields(
 _REPEAT = Fields(
     {
         "until": KeySpec(Condition(), "the exit condition, evaluated on each iteration's result", required=True),
-        "max": KeySpec(Integer(1), "the maximum number of iterations before the node fails", required=True),
-        "every": KeySpec(Duration(), "the delay between iterations (default: none)"),
+        "max": KeySpec(
+            Integer(1, or_template=True), "the maximum number of iterations before the node fails", required=True
+        ),
+        "every": KeySpec(Duration(or_template=True), "the delay between iterations (default: none)"),
     },
     example="""{ until = "poll.out == 'done'", every = "30s", max = 100 }""",
 )
@@ -187,7 +189,7 @@ COMMON: tuple[Modifier, ...] = (
     ),
     Modifier(
         "max_parallel",
-        Integer(1),
+        Integer(1, or_template=True),
         "mapped kinds",
         "per node",
         "the maximum number of concurrent items",
@@ -335,7 +337,7 @@ COMMON: tuple[Modifier, ...] = (
     ),
     Modifier(
         "timeout",
-        Duration(positive=True),
+        Duration(positive=True, or_template=True),
         "tasks and scopes",
         "per attempt",
         "the time limit for one attempt, or for a whole group, sub-flow or `wait`",
@@ -487,7 +489,7 @@ HEARTBEAT = Modifier(
 )
 ARTIFACTS = Modifier(
     "artifacts",
-    ListOf(Text("a glob pattern", plain=True), min_length=1),
+    ListOf(FilePath("a glob pattern"), min_length=1),
     "opt-in",
     "general",
     "glob patterns of files to store as artifacts, relative to `cwd` or the flow's directory",

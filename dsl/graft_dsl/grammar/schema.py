@@ -225,6 +225,10 @@ def _integer_schema(shape: Integer | IntegerTemplate) -> Schema:
     return schema
 
 
+def _or_template(shape: Integer | Duration, schema: Schema) -> Schema:
+    return {"anyOf": [schema, {"type": "string", "pattern": r"\$\{"}]} if shape.or_template else schema
+
+
 def _string_schema(shape: Text) -> Schema:
     return {"type": "string"} if shape.empty else {"type": "string", "minLength": 1}
 
@@ -245,10 +249,10 @@ _WRITERS: dict[type, Callable[[Any], Schema]] = {
     Text: _string_schema,
     Name: lambda shape: {"type": "string", "minLength": 1},
     Bool: lambda shape: {"type": "boolean"},
-    Integer: _integer_schema,
+    Integer: lambda shape: _or_template(shape, _integer_schema(shape)),
     Number: _number_schema,
     Bound: lambda shape: {"type": ["number", "string"]},
-    Duration: lambda shape: _DURATION_REF,
+    Duration: lambda shape: _or_template(shape, _DURATION_REF),
     DurationTemplate: lambda shape: {"type": "string"},
     DatetimeTemplate: lambda shape: {"type": "string"},
     Rate: lambda shape: {"type": "string", "pattern": r"^\s*\d+\s*/\s*(s|m|h|d)\s*$"},

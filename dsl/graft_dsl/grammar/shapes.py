@@ -39,6 +39,7 @@ class Integer(msgspec.Struct, frozen=True):
     minimum: int = 0
     maximum: int = MAX_INT32
     unlimited: int | None = None  # the number that `UNLIMITED` stands for, if that is accepted
+    or_template: bool = False
 
 
 class Number(msgspec.Struct, frozen=True):
@@ -54,6 +55,7 @@ class Duration(msgspec.Struct, frozen=True):
     """A duration, converted to milliseconds. `positive` rejects zero."""
 
     positive: bool = False
+    or_template: bool = False
 
 
 class DurationTemplate(msgspec.Struct, frozen=True):
@@ -264,6 +266,8 @@ _DESCRIPTIONS: dict[type, str] = {
 def describe_shape(shape: Shape, plural: bool = False) -> str:
     """Describe a shape for diagnostics, e.g. "a list of node names"."""
     match shape:
+        case Integer(or_template=True) | Duration(or_template=True):
+            return f"{describe_shape(msgspec.structs.replace(shape, or_template=False))}, or a template"
         case Text() | TemplateText() | FilePath():
             return "strings" if plural else shape.expected
         case Name():

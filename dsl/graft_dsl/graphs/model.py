@@ -17,6 +17,7 @@ from attrs import define, field, frozen
 
 from graft.plan import Block, Node, Plan
 from graft.plan.calls import is_async
+from graft.plan.computed_limits import MAX_PARALLEL, expression_of, has_timeout
 from graft.plan.error_types import without_class_patterns
 from graft.plan.joins import DEFAULT_JOIN
 from graft.plan.quantities import render_duration
@@ -257,10 +258,14 @@ def _notes(node: Node) -> list[str]:
         notes.append(node.join)
     if node.for_each is not None and node.for_each.max_parallel:
         notes.append(f"{node.for_each.max_parallel} at a time")
+    elif expression_of(node, MAX_PARALLEL) is not None:
+        notes.append("… at a time")
     if node.retry is not None and node.retry.attempts > 1:
         notes.append(f"{UNLIMITED if node.retry.attempts == UNLIMITED_ATTEMPTS else node.retry.attempts} attempts")
     if node.timeout_ms is not None:
         notes.append(f"timeout {render_duration(node.timeout_ms)}")
+    elif has_timeout(node):
+        notes.append("timeout …")
     if node.on_failure == "continue":
         notes.append("may fail")
     if node.ends:

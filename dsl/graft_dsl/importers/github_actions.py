@@ -324,7 +324,7 @@ class _Importer:
         if isinstance(job.get("strategy"), str):
             self._draft.add_note(table, f"`strategy: {job['strategy']}` must be a constant")
         scope.items = self._matrix(strategy, node, table)
-        self._limits(job, node, table)
+        self._limits(job, node, evolve(scope, table=table))
         if concurrency := self._concurrency(job.get("concurrency"), scope):
             node["concurrency"] = concurrency
         for name, reason in _UNSUPPORTED_JOB_KEYS.items():
@@ -382,16 +382,29 @@ class _Importer:
             node["for_each"] = items
         if isinstance(max_parallel := strategy.get("max-parallel"), int):
             node["max_parallel"] = max_parallel
-        elif max_parallel is not None:
-            self._draft.add_note(table, f"`max-parallel: {max_parallel}` must be a constant")
+        elif number := self._number(strategy, "max-parallel", _Scope(table)):
+            node["max_parallel"] = f"${{ int({number}) }}"
         return items
 
-    def _limits(self, source: dict[str, Any], node: dict[str, Any], table: Path) -> None:
+    def _limits(self, source: dict[str, Any], node: dict[str, Any], scope: _Scope) -> None:
         minutes = source.get("timeout-minutes")
         if isinstance(minutes, (int, float)):
             node["timeout"] = f"{minutes}m"
-        elif minutes is not None:
-            self._draft.add_note(table, f"`timeout-minutes: {minutes}` must be a constant")
+        elif number := self._number(source, "timeout-minutes", scope):
+            node["timeout"] = f"${{ float({number}) * 60 }}"
+
+    def _number(self, source: dict[str, Any], key: str, scope: _Scope) -> str | None:
+        """Translate the expression of a numeric key. Return None if it is absent, or noted as untranslatable."""
+        if source.get(key) is None:
+            return None
+        reason = "anything but a number or one expression"
+        if (whole := _EXPRESSION.fullmatch(str(source[key]).strip())) is not None:
+            try:
+                return parse_operand(whole[1], lambda name: self._variable(name, scope)).text
+            except Untranslatable as error:
+                reason = str(error)
+        self._draft.add_note(scope.table, f"`{key}: {source[key]}`: cannot translate {reason}")
+        return None
 
     # Steps
 
@@ -448,7 +461,7 @@ class _Importer:
         if "run" not in step:
             self._draft.add_note(scope.table, f"{step.get('uses', 'this empty step')} must be rewritten as a command")
             return node | todo(f"{step.get('uses', 'a step without a command')} is not translated")
-        self._limits(step, node, scope.table)
+        self._limits(step, node, scope)
         for key in (key for key in step if key not in _STEP_KEYS):
             self._flag_incomplete(scope, f"`{key}` is not translated")
         env = job_env | self._env(step.get("env"), outer)

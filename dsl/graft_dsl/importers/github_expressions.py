@@ -129,6 +129,8 @@ class _Parser:
                 return Operand(f"join({items.text}, {separator[0].text if separator else repr(',')})", "string")
             case "tojson", [value]:
                 return Operand(f"json({value.text})", "string")
+            case "fromjson", [number] if number.kind == "number":
+                return number
             case "fromjson", [text]:
                 with suppress(TypeError, ValueError):
                     if text.is_literal:

@@ -68,7 +68,7 @@ def check_command(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any
         typing.expect_strings(block, node, env.items.values(), "an environment variable", or_file=True)
     if "stdin" in keys:
         typing.expect_strings(block, node, [keys["stdin"]], "`stdin`", or_file=True)
-    check_artifacts(checks, node)
+    check_artifacts(checks, block, node)
     if isinstance(keys.get("cwd"), Expr):
         typing.expect_strings(block, node, [keys["cwd"]], "`cwd`")
     if "output" not in keys and "returns" in keys and is_json(keys["returns"]):
@@ -82,8 +82,12 @@ def is_json(returns: Any) -> bool:
     return all(head(member) in JSON_TYPES for member in members_of(plain)) and plain != LINES
 
 
-def check_artifacts(checks: CheckContext, node: NodeDecl) -> None:
-    check_patterns(checks, node, "artifacts", node.keys.get("artifacts", ()))
+def check_artifacts(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> None:
+    patterns = node.keys.get("artifacts", ())
+    templates = [pattern for pattern in patterns if isinstance(pattern, Expr)]
+    checks.typing.expect_strings(block, node, templates, "a pattern in `artifacts`")
+    texts = [pattern.parsed.text if isinstance(pattern, Expr) else pattern for pattern in patterns]
+    check_patterns(checks, node, "artifacts", texts)
 
 
 def check_patterns(checks: CheckContext, node: NodeDecl, key: str, patterns: Sequence[str]) -> None:

@@ -22,7 +22,7 @@ _REGISTERED = re.compile(r"[A-Za-z_][\w-]*")
 
 
 def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
-    check_artifacts(checks, node)
+    check_artifacts(checks, block, node)
     _check_expands(checks, node)
     _check_async_flow(checks, block, node)
     target = node.keys.get("python")

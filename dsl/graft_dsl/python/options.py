@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any, Literal, NoReturn, TypedDict
 
 from graft_dsl.python.recording import in_async_flow, recording
-from graft_dsl.python.references import Misuse
+from graft_dsl.python.references import Misuse, Reference
 from graft_dsl.python.runtime import get_runtime
 from graft_dsl.suggest import closest
 
@@ -45,7 +45,7 @@ class StepOptions(TypedDict, total=False):
     join: str
     labels: Mapping[str, str]
     matrix: Table
-    max_parallel: int
+    max_parallel: int | Reference
     name: str
     needs: Sequence[Any]
     on_failure: str
@@ -57,7 +57,7 @@ class StepOptions(TypedDict, total=False):
     retry: Table
     returns: Any
     runs_on: Mapping[str, str]
-    timeout: Duration
+    timeout: Duration | Reference
     tolerate: int | str
     total_timeout: Duration
     trust_check: bool

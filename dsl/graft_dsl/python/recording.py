@@ -111,7 +111,7 @@ class RecordedNode:
     def binds(self, name: str, key: str = "") -> bool:
         """Return whether the step is a map or a loop that defines the variable `name` for its option `key`."""
         options = self.options()
-        if key in ("for_each", "matrix", "when"):
+        if key in ("for_each", "matrix", "when", "max_parallel"):
             return False
         is_mapped = "for_each" in options or "matrix" in options
         if name == "index":

@@ -141,12 +141,15 @@ class ValueReader:
             return False
         start = value.index("${")
         end = value.find("}", start) + 1 or len(value)
+        hint = "use a literal value"
+        if at == ("timeout",):
+            hint += ", or put the nodes in a group, whose `timeout` can be a template"
         self.report.error(
             "GR026",
             f"{quoted(self.format_key(at))} must be a compile-time constant",
             at,
             span=(start, end),
-            suggestion="use a literal value",
+            suggestion=hint,
         )
         return True
 
@@ -183,6 +186,8 @@ class ValueReader:
     def integer(self, shape: Integer, value: Any, at: At) -> Any:
         if shape.unlimited is not None and value == UNLIMITED:
             return shape.unlimited
+        if shape.or_template and isinstance(value, str) and "${" in value:
+            return self.templated(value, at)
         if self.reject_template(value, at):
             return INVALID
         if isinstance(value, bool) or not isinstance(value, int):
@@ -219,6 +224,8 @@ class ValueReader:
         return value
 
     def duration(self, shape: Duration | DurationTemplate, value: Any, at: At) -> Any:
+        if isinstance(shape, Duration) and shape.or_template and isinstance(value, str) and "${" in value:
+            return self.templated(value, at)
         if self.reject_template(value, at):
             return INVALID
         number = not isinstance(value, bool) and isinstance(value, (int, float))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from graft.engine.graph import Uses
+from graft.engine.limits import step_timeout
 from graft.engine.records import NONE, Run, Scope, Step
 from graft.engine.state import State
 from graft.plan.calls import is_function
@@ -81,6 +82,6 @@ def _line_of(s: State, step: Step) -> Line | None:
         return Line("run")
     if step.awaits_answer:
         # A registration restarts the timeouts that a forced failover has suspended, but only those in memory.
-        is_suspended = not step.wake and s.node_of(step).timeout_ms is not None
+        is_suspended = not step.wake and step_timeout(s, step) is not None
         return Line("message") if step.reason.startswith(SIGNAL) and not is_suspended else None
     return Line("timer") if step.status == "waiting" and step.is_timed else None

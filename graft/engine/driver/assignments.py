@@ -26,6 +26,7 @@ from graft.engine.records import NONE, Run, Scope
 from graft.engine.registries.defaults import with_defaults
 from graft.errors import PlanError
 from graft.expressions import ProgramCache
+from graft.ids import StepKey
 from graft.namespaces import unqualified
 from graft.plan import Block, DeclaredSecret, ErrorRecord, Node, Plan, encode
 from graft.plan.actions import PythonAction
@@ -40,6 +41,7 @@ from graft.plan.added_nodes import (
 )
 from graft.plan.apps import AppRelease, split_app_base
 from graft.plan.calls import is_async, is_function, needs_coroutine
+from graft.plan.computed_limits import LimitValues, attached_limits, with_recorded_timeout
 from graft.plan.placement import with_executor
 from graft.usercode.by_value.files import is_by_value, manifest_file
 from graft.usercode.environments.flow_base import base_code, base_directory, code_bundle
@@ -160,10 +162,9 @@ class Assigner:
         applied, last = self._last
         if last is None or applied != self._engine.applied or scope.node == NONE or last.key[:2] != (run_no, scope_no):
             assignment = self._build(effect, run, scope, path, page)
-            self._last = (
-                self._engine.applied,
-                assignment if scope.of == NONE and not (run.caller or assignment.is_check) else None,
-            )
+            is_reusable = scope.of == NONE and not (run.caller or assignment.is_check)
+            is_reusable = is_reusable and not self._paths.node(scope, ordinal).computed_limits
+            self._last = (self._engine.applied, assignment if is_reusable else None)
             return assignment
         key = self._keys.for_step(run, path, last.node)
         return replace(
@@ -203,6 +204,11 @@ class Assigner:
             function = self._upgraded(run, scope, graph.block.nodes[-1], self._values.plan(run.no).plan)
             node = function if is_function(node) else with_coroutine(node, function)
             lookup = ActivationLookup(self._values, self._view, effect.key, subject, page, state.meta.failovers)
+        if is_check:
+            limits = attached_limits(self._recorded_limits((run.no, scope.parent_scope, scope.parent_ordinal)), "check")
+        else:
+            limits = self._recorded_limits(effect.key)
+        node = with_recorded_timeout(node, limits)
         called = self._template_secrets(scope, plan, graph)
         return Assignment(
             run_id=run.id,
@@ -239,6 +245,10 @@ class Assigner:
             last_heartbeat=self._last_heartbeat(run, effect),
             generation=run.generation,
         )
+
+    def _recorded_limits(self, key: StepKey) -> LimitValues:
+        step = self._engine.state.steps.get(key)
+        return () if step is None else step.limits
 
     def _last_heartbeat(self, run: Run, effect: StartAttempt) -> bytes | None:
         """Return the value that an earlier attempt of the step has left in this generation of the run."""

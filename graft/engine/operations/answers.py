@@ -30,6 +30,7 @@ from typing import Final
 
 from graft.engine import errors, steps, suspects
 from graft.engine.commands import AnswerWait, Decision
+from graft.engine.limits import step_timeout
 from graft.engine.operations import handover, interaction, key_choice
 from graft.engine.records import ANSWER, NONE, QUESTION, BufferedAnswer, Run, Step, answer_key, digest, value_key
 from graft.engine.registries import aliases
@@ -133,7 +134,7 @@ def _set_aside(s: State, step: Step, description: str) -> None:
 
 
 def _start_timeout(s: State, step: Step) -> None:
-    limit = s.node_of(step).timeout_ms
+    limit = step_timeout(s, step)
     is_in_review = s.meta.rules >= 9 and s.run_of(step).pause_note == suspects.MAY_BE_UNDONE
     if limit is not None and not is_in_review:
         s.edit(step)
@@ -166,7 +167,7 @@ def carry_over_approvals(s: State, run: Run) -> None:
 
 def renew_timeout(s: State, step: Step, old_limit: int | None) -> None:
     """Apply the `timeout` of the run's new plan to a waiting step, counted from when it started, unless it expired."""
-    limit = s.node_of(step).timeout_ms
+    limit = step_timeout(s, step)
     if limit == old_limit or 0 < step.wake <= s.meta.wall:
         return
     _continue_timeout(s, step)
@@ -174,7 +175,7 @@ def renew_timeout(s: State, step: Step, old_limit: int | None) -> None:
 
 def _continue_timeout(s: State, step: Step) -> None:
     """Set the timeout of a wait, counted from when it started."""
-    limit = s.node_of(step).timeout_ms
+    limit = step_timeout(s, step)
     s.edit(step)
     if s.meta.rules >= 9 and s.meta.failovers and step.started_wall <= s.meta.failover_at:
         step.wake = 0  # counted from its start, the new timeout could expire before a lost answer is repeated
@@ -222,7 +223,7 @@ def time_out(s: State, step: Step) -> None:
         steps.finish(s, step, "skipped", NO_ANSWER)
     else:
         problem = f"no signal {action.signal} came" if action.signal else f"nobody answered {node.name}"
-        limit = node.timeout_ms  # an upgrade may have removed it after it expired
+        limit = step_timeout(s, step)  # an upgrade may have removed it after it expired
         when = "in time" if not limit else f"within {render_duration(limit)}"
         error = errors.step_error(s, step, "timeout", f"{problem} {when}")
         steps.finish(s, step, "timed_out", f"{error.type}: {error.title}", error=error)

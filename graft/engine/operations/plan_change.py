@@ -11,9 +11,11 @@ from typing import Final
 
 from graft.engine import scopes
 from graft.engine.graph import BlockGraph
+from graft.engine.limits import carry_over_limits
 from graft.engine.records import NONE, Scope, Step
 from graft.engine.scheduler import affinity
 from graft.engine.state import State
+from graft.plan import Node
 from graft.plan.migration import shape
 from graft.statuses import PLACEABLE
 
@@ -68,7 +70,11 @@ def switch_plan(s: State, scope: Scope) -> None:
     live = s.live_children(scope)
     for step in live:
         _leave_line(s, step)
+    old_nodes = [s.node_of(step) for step in live]
     parent = s.parent_of(scope)
+    if parent is not None and (parent.limits or s.node_of(parent).computed_limits):
+        # A parent that is being reopened was not live when its own scope switched.
+        carry_over_limits(s, parent, _opening_node(s, scope, s.node_of(parent)))
     s.edit(scope)
     scope.plan = len(run.previous_plans)
     if parent is not None:
@@ -77,8 +83,17 @@ def switch_plan(s: State, scope: Scope) -> None:
         scope.block = block
     if scope.kind == "map":
         scopes.set_map_limits(s, scope)
-    for step in live:
+    for step, old in zip(live, old_nodes, strict=True):
+        carry_over_limits(s, step, old)
         _enter_line(s, step)
+
+
+def _opening_node(s: State, scope: Scope, new: Node) -> Node:
+    """Return the node that has opened a scope, as it is in that scope's plan. `new` is its latest version."""
+    if scope.node != NONE:
+        return s.graph_of(scope).nodes[scope.node]
+    nodes = (node for block in s.plan_in(scope).blocks for node in block.nodes)
+    return next((node for node in nodes if node.name == new.name and node.action.opens() == scope.block), new)
 
 
 def _leave_line(s: State, step: Step) -> None:

@@ -18,6 +18,7 @@ import msgspec
 from graft.engine import calls, deferred_failures, scopes, shared_state, steps, undo
 from graft.engine.commands import UpgradeRun
 from graft.engine.graph import BlockGraph, PlanGraph
+from graft.engine.limits import step_timeout
 from graft.engine.operations import answers, pause_start, reopen
 from graft.engine.operations import pause as pausing
 from graft.engine.operations.exclusions import excluded_ordinals, is_excluded
@@ -95,7 +96,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     undecided = [step for step in s.steps_of_run(run.no) if step.status == "ready"]
     concluding = [scope for scope in s.scopes_of_run(run.no) if scope.status == "concluding"]
     limits = [scopes.timeout_of(s, live.scope) for live in live_scopes]
-    waits = [(step, s.node_of(step).timeout_ms) for step in s.steps_of_run(run.no) if step.awaits_answer]
+    waits = [(step, step_timeout(s, step)) for step in s.steps_of_run(run.no) if step.awaits_answer]
     answers.drop_early(s, run, analysis.invalidates)
     _install_plan(s, run, command)
     _start_generation(s, run, command.note)

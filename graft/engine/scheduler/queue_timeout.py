@@ -9,6 +9,7 @@ A step without one still gives up after its `timeout` while the only members for
 from __future__ import annotations
 
 from graft.engine import errors
+from graft.engine.limits import step_timeout
 from graft.engine.records import Step
 from graft.engine.scheduler import pools
 from graft.engine.state import State
@@ -28,13 +29,14 @@ def start(s: State, step: Step) -> None:
 def follow_host_failure(s: State, step: Step) -> None:
     """Start or stop the timeout of a step that has just been stranded or requeued. Only a user may abandon an undo."""
     node = s.node_of(step)
-    if s.meta.rules < 9 or node.queue_timeout_ms is not None or node.timeout_ms is None:
+    timeout_ms = step_timeout(s, step)
+    if s.meta.rules < 9 or node.queue_timeout_ms is not None or timeout_ms is None:
         return
     s.edit(step)
     if not _awaits_hosts(step) or s.graph_of(s.scope_of(step)).role != "body":
         step.due = 0
     elif not step.due:
-        step.due = s.time_of(step.run) + node.timeout_ms
+        step.due = s.time_of(step.run) + timeout_ms
         s.set_timer(step.due, step.run, step.scope, step.ordinal)
 
 
@@ -45,7 +47,7 @@ def _awaits_hosts(step: Step) -> bool:
 def timeout_error(s: State, step: Step) -> ErrorRecord:
     """Return the error for an expired queue timeout. It is not retried, since the step would only wait again."""
     node = s.node_of(step)
-    limit = node.timeout_ms if node.queue_timeout_ms is None else node.queue_timeout_ms
+    limit = step_timeout(s, step) if node.queue_timeout_ms is None else node.queue_timeout_ms
     assert limit is not None, f"{step} has no queue timeout"
     subject = f"attempt {step.attempt + 1} of {node.name}" if step.attempt or step.lost else node.name
     title = f"{subject} never began: {_describe_cause(s, step)} within {render_duration(limit)}"

@@ -27,6 +27,7 @@ from graft.plan import ErrorRecord, Node
 from graft.plan.actions import evaluated_fields
 from graft.plan.added_nodes import NextNode, encode_next
 from graft.plan.calls import describe_signal, is_function, needs_coroutine
+from graft.plan.computed_limits import has_timeout
 from graft.plan.error_types import NOTIFY_UNDELIVERED, PREEMPTED, classes_of
 from graft.plan.records import INPUTS
 from graft.plan.sim_settings import LATE_ERROR, LOST_REPLY, OCCURRENCE, Mock, Simulation
@@ -212,7 +213,7 @@ def error_after_effect(failure: str, node: Node) -> str:
     if failure == PREEMPTION:
         return PREEMPTED
     if failure == LATE_ERROR and node.kind == "python":  # a function that is merely lost would run again
-        return "timeout" if is_effect_tracked(node) and node.timeout_ms is not None else ERRORS[node.kind]
+        return "timeout" if is_effect_tracked(node) and has_timeout(node) else ERRORS[node.kind]
     return LOST[node.kind] if failure in (LOST_REPLY, LATE_ERROR) else ""
 
 

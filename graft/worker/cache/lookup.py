@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
 _MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
+DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "files"` and `output_path`'
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
 
 
@@ -84,7 +85,8 @@ async def run_cached(
         attempt.warn(f"{UNSEEN_OPENS}, because {problem}; {LIST_FILES}")
     try:
         if (changed := await key.refresh()) is not None:
-            raise Uncacheable(f"{changed} changed while the step ran")
+            hint = f"; {DECLARE_OUTPUT}" if action.kind in ("run", "exec") else ""
+            raise Uncacheable(f"{changed} changed while the step ran{hint}")
         if dependencies is not None:
             outcome = replace(outcome, dependencies=await dependencies.record(key, attempt.files.staged))
             outcome = _with_miss_reason(outcome, dependencies)

@@ -33,6 +33,7 @@ from graft.plan.artifacts import (
 from graft.worker.failures import AttemptLost, StepFailure
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
 from graft.worker.files.appends import append_predicate
+from graft.worker.files.artifact_patterns import evaluate_pattern
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.output_claim import ClaimedPaths, OutputClaim
 from graft.worker.files.output_paths import OutputPath
@@ -201,7 +202,8 @@ class StepFiles:
             with suppress(OSError):  # The working directory has been deleted.
                 if Path.cwd() != directory.resolve():
                     directories.append(Path.cwd())
-        return [list(dict.fromkeys(self._output_path(base, name) for base in directories)) for name in node.artifacts]
+        patterns = [evaluate_pattern(pattern, self._attempt.evaluate) for pattern in node.artifacts]
+        return [list(dict.fromkeys(self._output_path(base, name) for base in directories)) for name in patterns]
 
     # Storing outputs
 

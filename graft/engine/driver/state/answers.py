@@ -23,6 +23,7 @@ from graft.plan.calls import (
     invalid_request_name,
     is_async,
 )
+from graft.plan.computed_limits import timeout_of
 from graft.plan.defaults import with_changed_fields
 from graft.plan.tags import escape_input, for_validation
 from graft.plan.types import problems, render_type
@@ -154,7 +155,8 @@ def received_signal(node: Node, step: Step, stored: Any) -> ReceivedSignal | Non
     if not (isinstance(node.action, WaitAction) and node.action.signal):
         return None
     waited_ms = max(0, step.ended_wall - step.started_wall)
-    remaining_ms = None if node.timeout_ms is None else max(0, node.timeout_ms - waited_ms)
+    timeout_ms = timeout_of(node, step.limits)
+    remaining_ms = None if timeout_ms is None else max(0, timeout_ms - waited_ms)
     return ReceivedSignal(stored_mismatch(node, stored), remaining_ms)
 
 

@@ -41,8 +41,9 @@ from graft.engine.records import NONE
 from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
 from graft.expressions import Program, ProgramCache, compile_tree, render
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
-from graft.plan import Block, ErrorRecord, ForEach, Node, Plan
+from graft.plan import Block, ErrorRecord, ForEach, Node, Plan, Tree
 from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
+from graft.plan.computed_limits import COUNTS, MAX_COUNT, REPEAT_EVERY, limits_at
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.pools import key_text
@@ -227,6 +228,11 @@ class Decider:
 
     def _decide_step(self, effect: Decide, node: Node, lookup: Lookup, programs: LoadingPrograms) -> Decision:
         decision = self._decide_node(effect, node, lookup, programs)
+        is_new_wait = decision.kind == "wait" and not decision.number
+        if node.computed_limits and (is_new_wait or decision.kind in ("go", "params", "items")):
+            trees = limits_at(node, effect.level)
+            limits = tuple((key, _evaluate_limit(key, tree, lookup, programs)) for key, tree in trees)
+            decision = replace(decision, limits=limits)
         proceeds = decision.kind in ("go", "params") and is_item(node, effect.level)
         return with_scheduling(decision, node, lookup, programs) if proceeds else decision
 
@@ -421,6 +427,26 @@ def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: Lo
     if node.concurrency is not None and node.concurrency.key is not None:
         key = redact_key(programs[node.concurrency.key](lookup), lookup.secrets())
     return replace(decision, priority=priority, key=key) if priority or key else decision
+
+
+def _evaluate_limit(key: str, tree: Tree, lookup: Lookup, programs: LoadingPrograms) -> int:
+    """Return a computed limit: a count, or a duration in milliseconds."""
+    try:
+        value = exported(programs[tree](lookup))
+    except ExpressionError as error:
+        raise InvalidValue(ErrorRecord("expression", f"{key}: {error.message}", error.hint or "")) from None
+    if key in COUNTS:
+        if type(value) is int and 1 <= value <= MAX_COUNT:
+            return value
+        expected = f"an integer from 1 to {MAX_COUNT}"
+    else:
+        shortest_ms = 0 if key == REPEAT_EVERY else 1
+        with suppress(ValueError, TypeError, OverflowError):
+            milliseconds: int = round(convert("duration", value) * 1000)
+            if shortest_ms <= milliseconds <= MAX_DURATION_MS:
+                return milliseconds
+        expected = f"a duration from {shortest_ms}ms to 100 years"
+    raise InvalidValue(ErrorRecord("expression", f"{key}: expected {expected}, got {brief_value(value)}"))
 
 
 def redact_key(value: Any, hidden: frozenset[str]) -> str:

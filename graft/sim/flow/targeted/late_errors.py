@@ -10,6 +10,7 @@ task with an `undo` or `effect = "once"` therefore fails late only by reaching i
 from __future__ import annotations
 
 from graft.plan import Node
+from graft.plan.computed_limits import has_timeout
 from graft.plan.sim_settings import LATE_ERROR, LOST_REPLY, Mock
 from graft.sim.flow.steps import is_effect_tracked
 
@@ -23,4 +24,4 @@ def can_fail_late(node: Node, mock: Mock) -> bool:
     """Return whether a sweep tries the fault on a step."""
     if node.effect == "pure" or is_disabled(mock):
         return False
-    return node.kind != "python" or node.timeout_ms is not None or not is_effect_tracked(node)
+    return node.kind != "python" or has_timeout(node) or not is_effect_tracked(node)
