@@ -312,6 +312,7 @@ class RunView(RunSummary):
         contested_signal: The first signal that several of its sub-flows have waited for at once, if there is one.
         exception: The stored form of the exception that an async flow has raised, if that is the run's `error`.
         notices: The problems that keep it in the inbox until it is dismissed, such as a possible effect of a step.
+        failure_warning: With `fail_fast = false`, a warning that names the failures of a live or cancelled run.
     """
 
     params: dict[str, Any]
@@ -334,11 +335,12 @@ class RunView(RunSummary):
     exception: Any = None
     contested_signal: str = ""
     notices: tuple[str, ...] = ()
+    failure_warning: str = field(default="", kw_only=True)
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings about signals and about cleanup that did not run, and the notices."""
-        return tuple(filter(None, (self.signal_warning, self.cleanup_warning, *self.notices)))
+        """The warnings about failures, signals and cleanup that did not run, and the notices."""
+        return tuple(filter(None, (self.failure_warning, self.signal_warning, self.cleanup_warning, *self.notices)))
 
     @property
     def cleanup_warning(self) -> str:

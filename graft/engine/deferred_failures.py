@@ -37,6 +37,14 @@ def is_uncaught(step: Step) -> bool:
     return step.status in BAD and not step.contained and not step.neutral
 
 
+def defer(s: State, scope: Scope, reason: str) -> None:
+    """Make a scope fail with `reason` once its other steps have finished."""
+    scope.deferred_failure = reason
+    run = s.run_of(scope)
+    s.edit(run)
+    run.has_deferred_failure = True
+
+
 def block_descendants(s: State, scope: Scope, step: Step) -> None:
     """Keep the nodes downstream of a failed step from starting."""
     successors = s.graph_of(scope).successors

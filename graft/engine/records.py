@@ -384,6 +384,7 @@ class Run(Record):
     queued_since: int = 0
     # Set while the run waits on disk. It is then unfinished, but in none of the tables and indexes of `State`.
     shelved: Shelving | None = None
+    has_deferred_failure: bool = False  # a scope has ever deferred one; otherwise readers need not search for any
 
     def has_left_unread(self, id: str) -> bool:
         """Return whether the run has finished without reading or passing on the message with this id."""

@@ -337,7 +337,7 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
             if deferred_failures.fails_fast(s, scope):
                 fail(s, scope, "failed", describe_failed_items(scope))
                 return
-            scope.deferred_failure = describe_failed_items(scope)
+            deferred_failures.defer(s, scope, describe_failed_items(scope))
     fill_map(s, scope)
 
 
@@ -367,7 +367,8 @@ def _describe_failed_step(step: Step) -> str:
 def _defer_failure(s: State, scope: Scope, step: Step) -> None:
     """Record an uncaught failure in a body that keeps going."""
     scope.failed += 1
-    scope.deferred_failure = _describe_failed_step(step) if scope.failed == 1 else f"{scope.failed} steps failed"
+    reason = _describe_failed_step(step) if scope.failed == 1 else f"{scope.failed} steps failed"
+    deferred_failures.defer(s, scope, reason)
     record_error(s, scope, step.error or errors.step_error(s, step, step.status, step.reason))
     deferred_failures.block_descendants(s, scope, step)
 
@@ -514,7 +515,9 @@ def _cancel_losers(s: State, scope: Scope, join_step: Step) -> None:
 
 def _is_live(s: State, scope: Scope, ordinal: int) -> bool:
     step = s.step_in(scope, ordinal)
-    return step is None or step.status not in FINAL
+    if step is None or step.status == "pending":
+        return not deferred_failures.is_blocked(scope, ordinal)
+    return step.status not in FINAL
 
 
 # Failing and cancelling

@@ -269,6 +269,9 @@ def check_retry(view: RunView, path: str | None) -> None:
         if not parked and view.awaited_run:
             hint = f"it waits for run {view.awaited_run}: see `graft explain {view.run_id}`"
             raise RunConflict(f"run {view.run_id} has not finished", hint=hint)
+        if not parked and view.failure_warning:
+            hint = f"retry it once its other steps have finished, or after `graft cancel {view.run_id}`"
+            raise RunConflict(f"run {view.run_id} has not finished", hint=hint)
         if not parked:
             raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
     if path is None and view.status == "succeeded":

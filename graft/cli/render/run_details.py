@@ -110,6 +110,7 @@ RENDERED_FIELDS: Final = OMITTED | {
     *("params", "error", "outputs", "hooks", "state", "added", "started_by", "unread_signals"),
     *("tolerated", "error_line", "contested_signal", "starter", "awaited_run", "is_parked", "notices", "has_notices"),
     "is_queued",
+    "failure_warning",
 }
 """Run fields that are rendered separately, and so are omitted from the generic list."""
 HASH_DIGITS: Final = 12  # digits of the bundle hash to show

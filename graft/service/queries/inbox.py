@@ -26,6 +26,7 @@ from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import NEEDS_KEYS, REQUEST_PREFIX, is_function, parked_by_exception_hint
 from graft.plan.types import render_type
+from graft.service.queries.deferred_failures import failure_warning
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import notice_path, step_reason
 from graft.statuses import FINAL, GAVE_UP, INTERNAL, MANUAL, PAUSES, POSSIBLE_EFFECT, SIGNAL, STORE_FULL, UNPLACEABLE
@@ -232,6 +233,7 @@ def waiting_steps(
     stranded = defaultdict[tuple[int, str], list[Step]](list)
     uncertain = defaultdict[int, list[Step]](list)
     parked = defaultdict[int, list[Step]](list)
+    warnings: dict[int, str] = {}
     for step in steps:
         if step.status not in BLOCKED:
             continue
@@ -239,12 +241,17 @@ def waiting_steps(
         if step.awaits_answer:
             wait = paths.node(values.scope(run.no, step.scope), step.ordinal).action
             if isinstance(wait, WaitAction) and not wait.signal:
+                if run.no not in warnings:
+                    warnings[run.no] = failure_warning(view, paths, run)
+                ask = msgspec.json.decode(view.question(*key) or b'""', type=str)
+                if warnings[run.no]:
+                    ask += f"\n\nwarning: {warnings[run.no]}"
                 yield InboxItem(
                     run.id,
                     run.name,
                     paths.path(*key),
                     "approval",
-                    msgspec.json.decode(view.question(*key) or b'""', type=str),
+                    ask,
                     step.started_wall,
                     step.wake + offset if step.wake else None,
                     {field.name: render_type(field.type) for field in wait.fields},

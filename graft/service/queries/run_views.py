@@ -51,6 +51,7 @@ from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
 from graft.plan.tags import may_hold_tags, without_hints
+from graft.service.queries.deferred_failures import failure_warning
 from graft.statuses import (
     BAD,
     FINAL,
@@ -409,6 +410,7 @@ class TreeBuilder:
             unread_signals=tuple(answer.to for answer in unread if addressee(answer) is None),
             contested_signal=run.contested_signal,
             notices=tuple(describe_notice(self._paths, run, notice) for notice in run.notices),
+            failure_warning=failure_warning(self._view, self._paths, run),
             templates=tuple(Template(key, plan) for key, plan in self._templates.items()),
             left_out=self._omitted.get(0, 0),
             exception=self._values.raised(run.no, error),
