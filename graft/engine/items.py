@@ -2,7 +2,8 @@
 
 A map without `max_parallel` creates its next batch when the last item of the previous one leaves the queue. This bounds
 the cost of a command without idling slots. Items with their own priority, concurrency key or `queue_timeout` are not
-batched: they may overtake others, and the timeout counts from the start of the map.
+batched: they may overtake others, and the timeout counts from the start of the map. Nor are those that await a
+computed `timeout`.
 """
 
 from __future__ import annotations

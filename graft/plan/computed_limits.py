@@ -9,12 +9,15 @@ fails the step before it has an effect that could not be undone.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from attrs import evolve
 
+from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.records import Layer, Node
 from graft.plan.trees import Tree
+from graft.plan.types import convert
 
 MAX_PARALLEL: Final = "max_parallel"
 REPEAT_EVERY: Final = "repeat.every"
@@ -35,6 +38,20 @@ _LAYERS: Final[dict[str, Layer]] = {MAX_PARALLEL: "map", REPEAT_EVERY: "loop", R
 def limits_at(node: Node, level: int) -> list[tuple[str, Tree]]:
     """Return the limits that a step evaluates at this level of a node."""
     return [(key, tree) for key, tree in node.computed_limits if _LAYERS.get(key) == node.layer(level)]
+
+
+def parse_limit(key: str, value: object) -> int:
+    """Convert a value to a count, or to milliseconds. Raises ValueError, which says what was expected."""
+    if key in COUNTS:
+        if type(value) is int and 1 <= value <= MAX_COUNT:
+            return value
+        raise ValueError(f"expected an integer from 1 to {MAX_COUNT}")
+    shortest_ms = 0 if key == REPEAT_EVERY else 1
+    with suppress(ValueError, TypeError, OverflowError):
+        milliseconds: int = round(convert("duration", value) * 1000)
+        if shortest_ms <= milliseconds <= MAX_DURATION_MS:
+            return milliseconds
+    raise ValueError(f"expected a duration from {shortest_ms}ms to 100 years")
 
 
 def expression_of(node: Node, key: str) -> Tree | None:

@@ -123,6 +123,20 @@ def test_dropped_settings_are_noted() -> None:
     }
 
 
+def test_expressions_in_limits_become_templates() -> None:
+    draft = imported("""
+        on: { workflow_dispatch: { inputs: { n: { type: number, default: 2 } } } }
+        jobs:
+          a:
+            timeout-minutes: "${{ matrix.minutes }}"
+            strategy: { max-parallel: "${{ fromJSON(inputs.n) }}", matrix: { minutes: [5, 10] } }
+            steps: [{ run: "true" }]
+    """)
+    node = draft.document["nodes"]["a"]
+    assert node["max_parallel"] == "${ int(params.n) }"
+    assert node["timeout"] == "${ float(item.minutes) * 60 }"
+
+
 def test_event_inputs_are_strings() -> None:
     draft = imported("""
         on: { workflow_dispatch: { inputs: { debug: { type: boolean }, level: { type: string } } } }

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from graft.errors import UsageError
+from graft.plan.computed_limits import has_timeout
 from graft.plan.sim_settings import INVARIANT_KINDS, SLOW
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.advice_rules import RerunCommand, missed_deadline, rank_advice, review_advice
@@ -153,7 +154,7 @@ def _timeout_advice(scenario: Scenario, result: FlowResult) -> Advice | None:
     names = sorted(symptom.step for symptom in result.symptoms if symptom.kind == "timeout")
     for name in names:
         step = scenario.planned.get(name)
-        if step is not None and step.node.timeout_ms is not None and not step.node.action.is_scope:
+        if step is not None and has_timeout(step.node) and not step.node.action.is_scope:
             return Advice("deadline", name, f"`{name}` can outlast its time limit", "extend it, or speed up the step")
     return missed_deadline(scenario, result.trial) if names or result.status == "timed_out" else None
 

@@ -17,6 +17,7 @@ from graft.expressions.trees import node_text
 from graft.formatting import duration
 from graft.plan import Node, Plan
 from graft.plan.actions import TASK_KINDS, WaitAction
+from graft.plan.computed_limits import TIMEOUT
 from graft.plan.pools import render_rate
 from graft.plan.quantities import render_duration
 from graft.plan.sim_settings import Mock
@@ -157,9 +158,14 @@ def _deadline_ms(scenario: Scenario, scope: str) -> int | None:
     return min(filter(None, (step.node.timeout_ms, plan.blocks[block].timeout_ms)), default=None)
 
 
+def _without_timeout(node: Node) -> Node:
+    others = tuple((key, tree) for key, tree in node.computed_limits if key != TIMEOUT)
+    return evolve(node, timeout_ms=None, computed_limits=others)
+
+
 def _without_deadlines(plan: Plan) -> Plan:
     def relax(nodes: Iterable[Node]) -> tuple[Node, ...]:
-        return tuple(evolve(node, timeout_ms=None) if node.action.is_scope else node for node in nodes)
+        return tuple(_without_timeout(node) if node.action.is_scope else node for node in nodes)
 
     blocks = [
         evolve(block, timeout_ms=None, nodes=relax(block.nodes), finals=relax(block.finals)) for block in plan.blocks

@@ -22,6 +22,7 @@ from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
 from graft.sim.flow.cooperation.supplied import run_key, setup_commands, without_secrets
 from graft.sim.flow.coverage import Gap
+from graft.sim.flow.expected_limits import with_expected_limits
 from graft.sim.flow.faults import RunProfile, draw_faults
 from graft.sim.flow.invariants import PlannedStep, planned_steps
 from graft.sim.flow.mock_values import PARAMS, ValueUsage, infer_usage, param_example
@@ -109,7 +110,7 @@ def prepare_scenario(
             simulation, invariants=tuple(rule for rule in simulation.invariants if rule not in unchecked)
         )
     starts = run_starts(founded.graph, simulation, usage[PARAMS])
-    planned = planned_steps(plan)
+    planned = with_expected_limits(planned_steps(plan), starts[0].params)
     slow_us = slow_latencies_us(plan, simulation, planned)
     scenario = Scenario(founded, simulation, planned, usage, starts, models, program=program, shapes=shapes)
     gaps = [

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 UNSEEN_OPENS: Final = "the cache may miss changes to files that DuckDB, Polars or PyArrow open"
 _MASKED_MARKER: Final = ("masked:", b"")  # among the dependencies of a redacted result, so that each hit warns too
-DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "files"` and `output_path`'
+DECLARE_OUTPUT: Final = 'if the step only writes it, declare it with `output = "file"` or `"files"`, and `output_path`'
 LIST_FILES: Final = "list them in its key as `file:PATTERN`"
 
 

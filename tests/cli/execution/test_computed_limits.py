@@ -36,6 +36,27 @@ def test_a_computed_timeout_expires(graft, write, action):
     assert "timed out" in result.err
 
 
+def test_a_python_dag_computes_its_limits(graft, write):
+    Path("limited.py").write_text("""
+from datetime import timedelta
+from pathlib import Path
+from graft import flow, item, task
+
+@task
+def log(name: str) -> int:
+    Path(f"{name}.log").touch()
+    return 1
+
+@flow
+def limited(n: int = 1, t: timedelta = timedelta(hours=1)):
+    logs = log.map(["a"], max_parallel=n, timeout=t * 2, artifacts=[f"{item}.l*"])
+    logs.repeat(until=lambda count: count == 1, max=n + 1, every=t)
+""")
+    result = graft("run", "limited.py")
+    assert result.code == 0, result.err
+    assert "a.log" in graft("artifacts", "last").out
+
+
 def test_each_item_has_its_own_timeout(graft, write):
     result = run(graft, "[nodes.a]\nfor_each = ['1h', '50ms']\ntimeout = '${ item }'\nrun = 'sleep 600'")
     assert result.code == 1, result.err
@@ -90,7 +111,7 @@ def test_a_rebuilt_output_is_cached_once_it_is_declared(graft, write):
     Path("results/a").mkdir(parents=True)
     Path("results/a/log").touch()
     assert run(graft, node).code == 0
-    assert '`output = "files"` and `output_path`' in graft("logs", "last").out
+    assert '`output = "file"` or `"files"`, and `output_path`' in graft("logs", "last").out
     for _ in range(2):
         assert run(graft, f"{node}output = 'files'\noutput_path = 'results/a'").code == 0
     assert "taken from" in graft("events", "last").out

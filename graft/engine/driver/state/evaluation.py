@@ -43,7 +43,7 @@ from graft.expressions import Program, ProgramCache, compile_tree, render
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
 from graft.plan import Block, ErrorRecord, ForEach, Node, Plan, Tree
 from graft.plan.actions import FailAction, FlowAction, SleepAction, UntilAction, ValueAction, WaitAction
-from graft.plan.computed_limits import COUNTS, MAX_COUNT, REPEAT_EVERY, limits_at
+from graft.plan.computed_limits import limits_at, parse_limit
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.pools import key_text
@@ -435,18 +435,10 @@ def _evaluate_limit(key: str, tree: Tree, lookup: Lookup, programs: LoadingProgr
         value = exported(programs[tree](lookup))
     except ExpressionError as error:
         raise InvalidValue(ErrorRecord("expression", f"{key}: {error.message}", error.hint or "")) from None
-    if key in COUNTS:
-        if type(value) is int and 1 <= value <= MAX_COUNT:
-            return value
-        expected = f"an integer from 1 to {MAX_COUNT}"
-    else:
-        shortest_ms = 0 if key == REPEAT_EVERY else 1
-        with suppress(ValueError, TypeError, OverflowError):
-            milliseconds: int = round(convert("duration", value) * 1000)
-            if shortest_ms <= milliseconds <= MAX_DURATION_MS:
-                return milliseconds
-        expected = f"a duration from {shortest_ms}ms to 100 years"
-    raise InvalidValue(ErrorRecord("expression", f"{key}: expected {expected}, got {brief_value(value)}"))
+    try:
+        return parse_limit(key, value)
+    except ValueError as error:
+        raise InvalidValue(ErrorRecord("expression", f"{key}: {error}, got {brief_value(value)}")) from None
 
 
 def redact_key(value: Any, hidden: frozenset[str]) -> str:

@@ -22,6 +22,7 @@ from graft.ids import HOOK_MARK, StepKey
 from graft.plan import ErrorRecord
 from graft.plan.actions import PeerAction
 from graft.plan.calls import FUNCTION_NAME, REQUEST_PREFIX
+from graft.plan.computed_limits import TIMEOUT
 from graft.plan.sim_settings import (
     CANCEL,
     DUPLICATE_RUN,
@@ -418,7 +419,7 @@ class FlowWorld:
                 continue
             path = self.cluster.step_path(process, (report.run, scope, ordinal))
             self._coverage.step_changed(process, (report.run, scope, ordinal), path, status, reason)
-            if status == "timed_out" and (deadline := self._deadline_of(path)):
+            if status == "timed_out" and (deadline := self._deadline_of(process, (report.run, scope, ordinal), path)):
                 self.checker.check_deadline(deadline, self._waiting_in(f"{path}/"))
             self._note_backoff(path, status)
             if self.steps.functions is not None:
@@ -569,10 +570,14 @@ class FlowWorld:
         elif status not in ("cancelling", "cancelled", "timed_out"):
             self._backing_off.discard(path)
 
-    def _deadline_of(self, path: str) -> int | None:
+    def _deadline_of(self, process: FlowMember, key: StepKey, path: str) -> int | None:
         """Return the timeout of a group or sub-flow, in milliseconds."""
         planned = self.scenario.planned.get(known_name(path, self.scenario.planned))
-        return planned.node.timeout_ms if planned is not None and planned.node.action.is_scope else None
+        if planned is None or not planned.node.action.is_scope:
+            return None
+        step = process.orchestrator.values.step(*key)
+        recorded = {} if step is None else dict(step.limits)
+        return recorded.get(TIMEOUT, planned.node.timeout_ms)
 
     def _waiting_in(self, path: str) -> list[str]:
         """Return the names of the steps below `path` that are backing off."""
