@@ -54,6 +54,26 @@ def evaluated_fields(action: type[Action]) -> tuple[str, ...]:
 
 
 @frozen
+class StepService:
+    """A server that runs for one attempt of a `run` step. `ready` is a script that succeeds once it can be used."""
+
+    name: str
+    command: str
+    ready: str
+    ready_timeout_ms: int
+
+    def variables(self, port: int, directory: str) -> dict[str, str]:
+        """Return the environment variables that announce its port and directory."""
+        prefix = service_prefix(self.name)
+        return {f"{prefix}_PORT": str(port), f"{prefix}_DIR": directory}
+
+
+def service_prefix(name: str) -> str:
+    """Return the prefix of a service's environment variables."""
+    return f"SERVICE_{name.upper().replace('-', '_')}"
+
+
+@frozen
 class RunAction(Action):
     """A shell command. `command` is never templated; pass values through `env` or `stdin`.
 
@@ -78,6 +98,7 @@ class RunAction(Action):
     cwd: str | Tree | None = None
     shell: tuple[str, ...] = ()
     skip_on: tuple[int, ...] = ()
+    services: tuple[StepService, ...] = ()  # in the order in which they start
 
     def summary(self) -> str:
         return self.command

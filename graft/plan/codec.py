@@ -19,7 +19,16 @@ import attrs
 import msgspec
 
 from graft.errors import PlanError, PlanFormatUnknown
-from graft.plan.actions import ALL_ACTIONS, Action, ExecAction, PeerAction, PythonAction, RunAction, ValueAction
+from graft.plan.actions import (
+    ALL_ACTIONS,
+    Action,
+    ExecAction,
+    PeerAction,
+    PythonAction,
+    RunAction,
+    StepService,
+    ValueAction,
+)
 from graft.plan.artifacts import SCRATCH_VARIABLE, WORKSPACES_SINCE
 from graft.plan.hooks import ANOMALY_EVENT, ANOMALY_SINCE
 from graft.plan.joins import RULES
@@ -60,7 +69,7 @@ ADDED_FIELDS: dict[type[Any], dict[str, int]] = {
     },
     ForEach: {"each_key": 3},
     Block: {"resources": 3, "concurrency": 3, "state": 4, "places": 5, "fail_fast": 14},
-    RunAction: {"shell": 1, "skip_on": 1},
+    RunAction: {"shell": 1, "skip_on": 1, "services": 14},
     ExecAction: {"skip_on": 1},
     PythonAction: {"event_loop": 11, "pickle": 11, "role": 12},
     PeerAction: {"cancel_with_parent": 14, "has_queueing": 14},
@@ -369,6 +378,8 @@ def _block(document: dict[str, Any]) -> Block:
 def _node(document: dict[str, Any]) -> Node:
     action = document["action"]
     inside = {"fields": tuple(_make(Param, entry) for entry in action["fields"])} if "fields" in action else {}
+    if "services" in action:
+        inside["services"] = tuple(_make(StepService, entry) for entry in action["services"])
     node: Node = _make(
         Node,
         document,

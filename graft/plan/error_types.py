@@ -28,6 +28,8 @@ JOB_FAILED = "executor.failed"
 UNPLACEABLE_ERROR = "unplaceable"
 NOTIFY_INVALID = "notify.invalid"
 NOTIFY_UNDELIVERED = "notify.undelivered"
+SERVICE_UNREADY = "service.unready"
+SERVICE_EXITED = "service.exited"
 
 EXECUTOR_ERRORS: dict[str, str] = {
     OUT_OF_MEMORY: "its job exceeded its memory limit",
@@ -56,6 +58,8 @@ PLAIN: dict[str, str] = {
     **EXECUTOR_ERRORS,
     NOTIFY_INVALID: "a notification was not sent: it is empty, its URL is invalid, or Apprise is not installed",
     NOTIFY_UNDELIVERED: "a service did not confirm a notification",
+    SERVICE_UNREADY: "one of the step's `services` exited or was not ready in time, so its command did not start",
+    SERVICE_EXITED: "one of the step's `services` exited while its command ran",
 }
 """The built-in types that belong to no family, with descriptions."""
 
@@ -172,6 +176,7 @@ UNCERTAIN: dict[str, str] = {
     **dict.fromkeys((OUT_OF_MEMORY, PREEMPTED, TIME_LIMIT), "its job was stopped, and may have had its effect"),
     JOB_FAILED: "its job's progress is unknown",
     NOTIFY_UNDELIVERED: "the notification may have reached a service",
+    SERVICE_EXITED: "its command was interrupted, and may have had its effect",
 }
 """Errors after which a step may have had its effect. All others imply that it did not."""
 _KILLED = range(129, 193)  # shell exit codes for killed commands: 128 plus the signal number

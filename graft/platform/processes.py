@@ -15,6 +15,8 @@ if not LINUX:
 TICKS = os.sysconf("SC_CLK_TCK")
 EXEC_SECONDS = 0.1  # how long to wait for a program that is being loaded from a slow disk
 _PR_SET_CHILD_SUBREAPER = 36
+_PF_EXITING = 0x4
+_SIGKILL_BIT = 1 << 8
 
 Row = tuple[int, int, int]
 
@@ -44,6 +46,17 @@ def start_time(pid: int) -> int:
     """Return the start time that distinguishes a process from others with its PID, or 0 if it has exited."""
     status = process_status(pid)
     return 0 if status is None or status[0] else status[1]
+
+
+def is_exiting(pid: int) -> bool:
+    """Return whether a process has exited or, as far as the system tells, is about to."""
+    if not LINUX:
+        return not start_time(pid)
+    fields = _stat(pid)
+    if not fields or fields[0] in b"ZX":
+        return True
+    # Linux turns a fatal signal into a pending SIGKILL, even before the process runs again.
+    return bool(int(fields[6]) & _PF_EXITING or int(fields[28]) & _SIGKILL_BIT)
 
 
 def processes(zombies: bool = False) -> list[Row]:

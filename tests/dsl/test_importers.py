@@ -101,6 +101,19 @@ def test_untranslatable_action_becomes_an_annotated_fail_node() -> None:
     assert lines[at + 1] == "[nodes.deploy.nodes.other-notify-v1]"
 
 
+def test_service_containers_block_their_job_until_rewritten() -> None:
+    draft = imported("""
+        jobs:
+          a:
+            services:
+              cache: { image: "redis:7", options: '--health-cmd "redis-cli ping" --health-retries 5' }
+            steps: [{ run: make test }]
+    """)
+    assert draft.document["nodes"]["a"]["run"].endswith("exit 1\nmake test")
+    (note,) = (text for _, text in draft.notes if "redis:7" in text)
+    assert all(part in note for part in ("`services.cache`", "$SERVICE_CACHE_PORT", '"redis-cli ping"'))
+
+
 def test_dropped_settings_are_noted() -> None:
     draft = imported("""
         concurrency: { group: ci, cancel-in-progress: "${{ github.ref != 'main' }}" }

@@ -268,3 +268,17 @@ def test_job_survives_a_frozen_a_stopped_and_a_killed_member(project):
         until_sync(lambda: not engine_jobs(project), TIMEOUT_SECONDS)
         step = work(project, *via_other(killed))
         assert (step["status"], step["attempt"], project.calls()) == ("succeeded", 1, ["work"])
+
+
+@pytest.mark.release
+def test_services_run_inside_the_job(project):
+    project.write("""
+    outputs.directory = "${ work.out }"
+    [nodes.work]
+    executor = "remote"
+    run = 'cat "$SERVICE_DB_DIR/up"'
+    services.db.run = 'echo $$ >> @HERE/calls; echo "$SERVICE_DB_DIR" > "$SERVICE_DB_DIR/up"; @HOLD'
+    services.db.ready = 'test -s "$SERVICE_DB_DIR/up"'
+    """)
+    assert not Path(json.loads(project.graft("run", "flow.toml"))["directory"]).exists()
+    assert [is_alive(pid) for pid in project.calls()] == [False]

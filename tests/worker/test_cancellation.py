@@ -17,6 +17,7 @@ import trio
 from graft.plan.actions import RunAction
 from graft.platform.clocks import boottime
 from graft.worker import HostedWorker, WorkerSettings, open_worker
+from graft.worker.kinds.commands import BACKGROUND_KILLED
 from graft.worker.processes.supervisor import KEEPS_ZOMBIES
 from graft.worker.processes.supervisor_client import SupervisedProcess, open_supervisor
 from tests.support.attempts import Bench, Pending, const, everywhere, everywhere_in_ci, long_grace
@@ -107,7 +108,7 @@ async def test_grandchild_holding_the_output_open_does_not_block_the_step(bench:
     outcome = await pending.wait()
     assert json.loads(outcome.value or b"") == "done"
     assert marked(marker) == {}
-    note = "graft killed a subprocess that held the output open after the program exited"
+    note = f"graft warning: {BACKGROUND_KILLED}"
     assert bench.log() == ["out done", note]
 
 

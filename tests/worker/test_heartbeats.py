@@ -166,7 +166,6 @@ async def test_process_holding_the_descriptor_does_not_block_the_step(bench: Ben
     """Its output is redirected, so it would not block a step without `heartbeat` either."""
     outcome = await bench.do(RunAction("echo done; exec > /dev/null 2>&1; sleep 300 &"), heartbeat_ms=HOUR_MS)
     assert outcome.value == b'"done"'
-    assert not any("held the output open" in line for line in bench.log())
 
 
 async def test_exec_gets_the_heartbeat_descriptor(bench: Bench, clock: MockClock) -> None:

@@ -99,7 +99,10 @@ ADVICE: dict[str, str] = {
         "start the container in a command: run = 'docker run --rm IMAGE make test'",
     ),
     **{key: f"for a Slurm job, set `executor_options.{key}`" for key in ("partition", "account")},
-    "services": "start the service in one node, and stop it in a `finally` node",
+    **dict.fromkeys(
+        ("services", "sidecars", "daemon", "background"),
+        "declare a server on the `run` step that uses it: `[nodes.STEP.services.NAME]`, with `run` and `ready`",
+    ),
     "name": "the table header names the node: `[nodes.NAME]`; use `doc` for a description",
     "id": "the table header names the node: `[nodes.NAME]`",
     **dict.fromkeys(("cpu", "cpus", "memory", "mem", "threads", "gpu", "gpus"), _MACHINE),

@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 
 from graft.errors import UsageError
 from graft.expressions.trees import is_plain, node_text
+from graft.plan.actions import service_prefix
 from graft.plan.quantities import MAX_INT64, MIN_INT64
 from graft_dsl.grammar.keys import keys_of
 from graft_dsl.grammar.names import flow_name, sanitize_name, unique_name
@@ -65,9 +66,9 @@ _STEP_KEYS: Final = frozenset(
     {"id", "name", "if", "run", "shell", "env", "working-directory", "continue-on-error", "timeout-minutes"}
 )
 _TOOL: Final = re.compile(r"actions/setup-(\w+)")
+_HEALTH_COMMAND: Final = re.compile(r"""--health-cmd[= ]+("[^"]*"|'[^']*'|\S+)""")
 _UNSUPPORTED_JOB_KEYS: Final = {
     "container": "steps run directly on the host, not in a container",
-    "services": "start the services before running the flow",
     "outputs": "read the producing node's result as `NODE.out`",
     "environment": 'protection rules are not imported; add a `wait = "approval"` node if needed',
 }
@@ -413,6 +414,7 @@ class _Importer:
         before_job = self._untranslated
         run = self._run_defaults(job.get("defaults"), scope)
         env = self._env(job.get("env"), evolve(scope, env={}))
+        self._flag_services(job.get("services"), scope)
         is_incomplete = self._is_top_incomplete or self._untranslated > before_job
         for number, step in enumerate(map(_without_nulls, job.get("steps", ())), 1):
             action = _action(step)
@@ -439,10 +441,29 @@ class _Importer:
                     scope.tolerated.add(step["id"])
         return nodes
 
+    def _flag_services(self, services: Any, scope: _Scope) -> None:
+        """Flag a job's containers. Without them, its commands could reach a real server on the same port."""
+        if not services:
+            return
+        self._flag_incomplete(
+            scope, "`services`: a service is a command and lives for one step here, so merge the steps that share one"
+        )
+        for key, container in _table(services).items():
+            name = sanitize_name(str(key))
+            prefix = service_prefix(name)
+            spec = _table(container) or {"image": container}
+            health = _HEALTH_COMMAND.search(_plain(spec.get("options")))
+            probe = f" (it was {health[1]})" if health else ""
+            self._draft.add_note(
+                scope.table,
+                f"replace the container {_plain(spec.get('image')) or key} with `services.{name}` on that step: `run` "
+                f"starts the server on ${prefix}_PORT with its data in ${prefix}_DIR, and `ready` probes it{probe}",
+            )
+
     def _check_background(self, node: dict[str, Any], scope: _Scope) -> None:
         if not self._is_python(node) and leaves_background_process(node.get("run", "")):
             reason = "a background process ends with its step here, not with the job"
-            self._flag_incomplete(scope, f"{reason}: start it in the step that uses it")
+            self._flag_incomplete(scope, f"{reason}: declare it in the `services` of the step that uses it")
 
     def _step(
         self, step: dict[str, Any], outer: _Scope, run: dict[str, Any], job_env: dict[str, Any]

@@ -7,15 +7,16 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from graft.expressions.trees import ROOTS
-from graft.plan.actions import RunAction
+from graft.plan.actions import RunAction, StepService, service_prefix
 from graft_dsl.checks.dependencies import item_names, resolve_node
-from graft_dsl.declarations import BlockDecl, NodeDecl
+from graft_dsl.declarations import BlockDecl, Expr, NodeDecl
 from graft_dsl.expressions import parse_expression
 from graft_dsl.grammar.foreign_syntax import FOREIGN_TEMPLATE
 from graft_dsl.grammar.interpreters import SHELLS, program_name
 from graft_dsl.grammar.modifiers import Modifier
+from graft_dsl.grammar.names import NODE_NAME
 from graft_dsl.grammar.node_kind import CheckContext, NodeKind
-from graft_dsl.grammar.shapes import ListOf, Text
+from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, ListOf, TableOf, Text
 from graft_dsl.kinds.commands import MODIFIERS, check_command, command_fields
 from graft_dsl.suggest import quoted
 
@@ -30,21 +31,60 @@ _SHELL_PARTS = (
 _QUOTED_HEREDOC = r"<<-?\s*['\"\\]"
 _FLOW_ROOTS = frozenset({*ROOTS, "nodes"})
 
+READY_TIMEOUT_MS = 60_000
+
 
 def check(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> Any:
     if "run" in node.keys:
-        _check_script(checks, block, node, node.keys["run"])
+        _check_script(checks, block, node, node.keys["run"], ("run",))
+    if "services" in node.keys:
+        _check_services(checks, block, node)
     return check_command(checks, block, node)
 
 
-def _check_script(checks: CheckContext, block: BlockDecl, node: NodeDecl, text: str) -> None:
-    """Report templates in the script, which is never interpolated."""
+def _check_services(checks: CheckContext, block: BlockDecl, node: NodeDecl) -> None:
+    report = checks.flow.report
+    names: dict[str, str] = {}  # by the prefix of their variables
+    for name, keys in node.keys["services"].items():
+        at = (*node.at, "services", name)
+        prefix = service_prefix(name)
+        if not NODE_NAME.fullmatch(name):
+            expected = "a letter, followed by letters, digits, `_` or `-`"
+            report.error("GR017", f"invalid service name {quoted(name)}", at, part="key", expected=expected)
+        elif names.setdefault(prefix, name) != name:
+            message = f"the services {quoted(names[prefix])} and {quoted(name)} would both set ${prefix}_PORT"
+            report.error("GR017", message, at, part="key", suggestion="rename one of them")
+        else:
+            _check_service_variables(checks, node.keys.get("env"), prefix)
+        for key in ("run", "ready"):
+            if key in keys:
+                _check_script(checks, block, node, keys[key], ("services", name, key))
+
+
+def _check_service_variables(checks: CheckContext, env: Expr | None, prefix: str) -> None:
+    """Warn about the entries of `env` that set a service's variable, or expect it to be expanded."""
+    if env is None or not isinstance(env.items, dict):
+        return
+    variable = f"{prefix}_(PORT|DIR)"
+    for name, value in env.items.items():
+        if re.fullmatch(variable, name):
+            message = f"{quoted(name)} has no effect: the worker sets it for the service"
+            checks.flow.report.warning("GR212", message, value.at, suggestion="remove it")
+        elif match := re.search(rf"\${variable}\b", str(value.tree)):
+            hint = f'set it in the script: export {name}="…{match[0]}…"'
+            checks.flow.report.warning(
+                "GR211", f"{quoted(match[0])} is not expanded in `env`", value.at, suggestion=hint
+            )
+
+
+def _check_script(checks: CheckContext, block: BlockDecl, node: NodeDecl, text: str, path: tuple[str, ...]) -> None:
+    """Report templates in the script at `path` within the node, which is never interpolated."""
     foreign = re.search(FOREIGN_TEMPLATE, text) if "{{" in text else None
     if foreign is not None:
         checks.flow.report.warning(
             "GR211",
             f"{quoted(foreign[0])} is not evaluated",
-            (*node.at, "run"),
+            (*node.at, *path),
             span=foreign.span(),
             suggestion=f'pass the value as a variable: env = {{ VALUE = "${{ {foreign[1]} }}" }}',
         )
@@ -55,13 +95,13 @@ def _check_script(checks: CheckContext, block: BlockDecl, node: NodeDecl, text: 
         variable = _variable(expression)
         checks.flow.report.error(
             "GR025",
-            f"`run` does not support templates: {quoted(text[slice(*span)])} reaches the shell unchanged",
-            (*node.at, "run"),
+            f"`{path[-1]}` does not support templates: {quoted(text[slice(*span)])} reaches the shell unchanged",
+            (*node.at, *path),
             span=span,
             suggestion=f'pass the value as a variable, and write "${variable}" in the script:\n'
             f'env = {{ {variable} = "${{ {expression} }}" }}',
         )
-    _check_substitutions(checks, node, text, references)
+    _check_substitutions(checks, node, text, path, references)
 
 
 def _find_references(block: BlockDecl, node: NodeDecl, text: str) -> Iterator[tuple[tuple[int, int], str]]:
@@ -82,13 +122,14 @@ def _find_references(block: BlockDecl, node: NodeDecl, text: str) -> Iterator[tu
 
 
 def _check_substitutions(
-    checks: CheckContext, node: NodeDecl, text: str, reported: Collection[tuple[int, int]]
+    checks: CheckContext, node: NodeDecl, text: str, path: tuple[str, ...], reported: Collection[tuple[int, int]]
 ) -> None:
     """Warn about the first `${{ … }}` or `${ a.b }` that the shell would reject.
 
     This is only a warning, because quoting and non-shell interpreters are detected heuristically.
     """
-    if program_name(node.keys.get("shell", ("sh",))) not in SHELLS or re.search(_QUOTED_HEREDOC, text):
+    is_shell = path[0] == "services" or program_name(node.keys.get("shell", ("sh",))) in SHELLS
+    if not is_shell or re.search(_QUOTED_HEREDOC, text):
         return
     for match in re.finditer(_SHELL_PARTS, text):
         if match["foreign"] is None or match.span("foreign") in reported:
@@ -97,7 +138,7 @@ def _check_substitutions(
         checks.flow.report.warning(
             "GR211",
             f"the shell will reject {quoted(match['foreign'])} as a bad substitution",
-            (*node.at, "run"),
+            (*node.at, *path),
             span=match.span("foreign"),
             suggestion=f'pass values through `env`: env = {{ {_variable(value)} = "…" }}, '
             f'and "${_variable(value)}" in the script',
@@ -112,7 +153,12 @@ def _variable(reference: str) -> str:
 
 
 def build(node: NodeDecl, numbers: dict[int, int]) -> RunAction:
-    return RunAction(command=node.keys["run"], **command_fields(node), shell=tuple(node.keys.get("shell", ())))
+    services = tuple(
+        StepService(name, keys["run"], keys["ready"], keys.get("ready_timeout", READY_TIMEOUT_MS))
+        for name, keys in node.keys.get("services", {}).items()
+    )
+    shell = tuple(node.keys.get("shell", ()))
+    return RunAction(command=node.keys["run"], **command_fields(node), shell=shell, services=services)
 
 
 SHELL = Modifier(
@@ -124,6 +170,28 @@ SHELL = Modifier(
     'shell = ["python3", "-c"]',
     "kind",
 )
+_SERVICE = Fields(
+    {
+        "run": KeySpec(Text("a shell command"), "the script that runs the server in the foreground", required=True),
+        "ready": KeySpec(Text("a shell command"), "a script that succeeds once the server is ready", required=True),
+        "ready_timeout": KeySpec(Duration(positive=True), 'how long it may take to become ready (default: "1m")'),
+    },
+    example='{ run = "./serve", ready = "./ping" }',
+    elsewhere={
+        "image": "a service is a command: install the server on the worker, and start it in `run`",
+        **dict.fromkeys(("port", "ports"), "the worker chooses a free port, and passes it as $SERVICE_<NAME>_PORT"),
+        **{key: f"set `{key}` on the step, which shares it with its services" for key in ("env", "cwd")},
+    },
+)
+SERVICES = Modifier(
+    "services",
+    TableOf(_SERVICE),
+    "opt-in",
+    "kind-specific",
+    "servers that run during each attempt, by name",
+    f"services = {{ db = {_SERVICE.example} }}",
+    instead="a service belongs to one `run` step: put the commands that use it in that step's script",
+)
 KIND = NodeKind(
     "run",
     Text("a shell command"),
@@ -131,5 +199,5 @@ KIND = NodeKind(
     """run = 'curl -fsS "$URL"'""",
     check,
     build,
-    (SHELL, *MODIFIERS),
+    (SHELL, *MODIFIERS, SERVICES),
 )

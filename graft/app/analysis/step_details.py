@@ -28,7 +28,7 @@ GROUP_LINES = 2000  # lines per step in a log group
 
 
 async def last_lines(
-    engine: RunReader, run_id: str, path: str | None, limit: int, *, since: str = ""
+    engine: RunReader, run_id: str, path: str | None, limit: int, *, since: str = "", without_stream: str = ""
 ) -> tuple[list[LogLine], int]:
     """Return the last `limit` lines of a step or run, and the total line count. Read errors are ignored."""
     last: deque[LogLine] = deque(maxlen=limit)
@@ -36,10 +36,15 @@ async def last_lines(
     with suppress(GraftError, OSError):
         async with aclosing(engine.logs(run_id, path)) as lines:
             async for line in lines:
-                if line.time >= since:
+                if line.time >= since and line.stream != without_stream:
                     total += 1
                     last.append(line)
     return list(last), total
+
+
+def _service_stream(step: StepView) -> str:
+    """Return the stream that excerpts omit because it holds the output of the step's services, or ""."""
+    return "log" if step.kind == "run" else ""
 
 
 async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorRecord, limit: int) -> list[str]:
@@ -54,7 +59,7 @@ async def failed_attempt_tail(source: RunReader, view: RunView, error: ErrorReco
             if line.attempt == error.attempt and line.time >= since and not line.continues:
                 if line.stream == "graft" and line.text == TRACEBACK_NOTE:  # the error shows the frames itself
                     break
-                if not is_restart_marker(line):
+                if not is_restart_marker(line) and line.stream != _service_stream(step):
                     last.append(line.text)
     return list(last)
 
@@ -116,7 +121,7 @@ async def fetch_step_details(
     except UnknownRun:
         result = None
     events = list(await source.events(view.run_id, step=path))
-    lines, _ = await last_lines(source, view.run_id, path, LOG_LINES)
+    lines, _ = await last_lines(source, view.run_id, path, LOG_LINES, without_stream=_service_stream(step))
     progress = next((entry for entry in updates if entry.path == path), None)
     return StepDetails(view, step, result, reconstruct_attempts(events, step), lines, progress)
 

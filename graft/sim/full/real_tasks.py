@@ -168,6 +168,9 @@ async def _observe(
 async def _run_program(
     call: TaskCall, attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback
 ) -> int:
+    action = attempt.assignment.node.action
+    if isinstance(action, RunAction) and action.services:
+        raise NotSimulated(call.assignment.path, "simulations do not start its `services`", "test it with `graft run`")
     call.on_effect()
     call.has_started_program = True
     with unconfined():

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal
 
 from attrs import evolve
 
-from graft.plan.actions import ExecAction, RunAction
+from graft.plan.actions import ExecAction, RunAction, StepService
 from graft.plan.artifacts import SCRATCH_VARIABLE, below_scratch, replace_stored
 from graft.platform.files import names_matching, read_file
 from graft.worker.cache.file_references import FileReference, Role, may_be_path, role_of
@@ -66,6 +66,7 @@ class CommandFiles:
         self._variables = {**environment, **{name: _word(value) for name, value in step_env.items()}}
         start = self._directories
         if isinstance(action, RunAction):
+            self._services(action.services)
             self._command(SimpleCommand([*(action.shell or ("sh", "-c")), action.command]))
         elif isinstance(argv := inputs.get("argv"), list):
             self._command(SimpleCommand([_word(value) for value in argv]))
@@ -110,6 +111,20 @@ class CommandFiles:
         self._uses += ((reference, use) for word in words for reference in self._resolve(word, "unknown"))
 
     # Commands
+
+    def _services(self, services: Sequence[StepService]) -> None:
+        """Search the scripts of the step's services, each of which has its own shell."""
+        for service in services:
+            # The directory starts empty, so no path below it names an input.
+            self._variables |= service.variables(0, "/nonexistent/service")
+        directories = self._directories
+        variables = self._variables
+        for service in services:
+            for script in (service.command, service.ready):
+                self._variables = dict(variables)
+                self._command(SimpleCommand(["sh", "-c", script]))
+                self._directories = directories
+        self._variables = variables
 
     def _script(self, text: str) -> None:
         if self._depth >= MAX_DEPTH:

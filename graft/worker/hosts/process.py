@@ -28,6 +28,7 @@ from graft.worker.hosts import wire
 from graft.worker.hosts.exchange import AttemptSender, SentAttempt
 from graft.worker.hosts.flow_table import FlowTable, RunningFlow
 from graft.worker.processes import process_table
+from graft.worker.processes.reservations import remove_abandoned
 from graft.worker.processes.supervisor_client import SupervisedProcess, SupervisorClient, SupervisorLost
 from graft.worker.settings import WorkerSettings
 
@@ -359,6 +360,7 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
                 await self.process.close()
             self.process.kill()
             await trio.to_thread.run_sync(wait_until_gone, self.process.tag, LEFTOVER_SECONDS)
+            await trio.to_thread.run_sync(remove_abandoned)  # Its supervisor may have been killed with it.
         self.gone.set()
 
     async def _close_flows(self, flows: FlowTable) -> None:

@@ -53,6 +53,11 @@ NAME: Final = "GRAFT_STATE"
 
 CLOSE_SECONDS = 5.0  # time for a killed group to exit
 
+BACKGROUND_KILLED: Final = (
+    "a background process was killed when the command exited; `wait` for it, "
+    "or if it is a server, declare it in the `services` of the `run` step that uses it"
+)
+
 _SPAWN_ERRORS = {
     errno.ENOENT: (127, "command not found"),
     errno.ENOTDIR: (127, "command not found"),
@@ -233,28 +238,46 @@ async def _run_prepared(
 
 async def run_process(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> int:
     """Run the program and return its exit status. Its whole group is gone when this returns or raises."""
-    process = await retry_shortage(attempt, lambda: _start(attempt, command, on_output))
+    process = await start_process(attempt, command, on_output)
     attempt.resources.processes_running += 1
     attempt.mark_started()
     try:
-        status = await process.wait()
-    except SupervisorLost as error:
-        raise _lost(error) from None
-    except BaseException:
-        grace = attempt.resources.grace_seconds
-        with trio.move_on_after(grace + CLOSE_SECONDS, shield=True):
-            await process.close(grace)
-        process.kill()
-        raise
+        status = await wait_for_exit(attempt, process)
     finally:
         attempt.resources.processes_running -= 1
         if attempt.assignment.node.effect == "once" and (process.status != 0 or attempt.scope.cancel_called):
             await kill_strays(process.tag)  # noqa: ASYNC102 - shielded; its check may start next
-    if process.held_output:
-        attempt.log.note("killed a subprocess that held the output open after the program exited")
+    if process.left_processes:
+        attempt.warn(BACKGROUND_KILLED)
     if status != 0 and await process.was_signalled(SIGNAL_DELAY_SECONDS if status in STOP_STATUSES else 0):
         raise AttemptLost("lost_member", "the command was interrupted by a service shutdown")
     return status
+
+
+async def start_process(
+    attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback
+) -> SupervisedProcess:
+    """Start the program, waiting out any shortage. The caller must wait for it or stop it. Raises StepFailure."""
+    return await retry_shortage(attempt, lambda: _start(attempt, command, on_output))
+
+
+async def wait_for_exit(attempt: RunningAttempt, process: SupervisedProcess) -> int:
+    """Return the program's exit status, or stop it if the caller is cancelled. Raises AttemptLost."""
+    try:
+        return await process.wait()
+    except SupervisorLost as error:
+        raise _lost(error) from None
+    except BaseException:
+        await stop_process(attempt, process)  # noqa: ASYNC102 - shielded
+        raise
+
+
+async def stop_process(attempt: RunningAttempt, process: SupervisedProcess) -> None:
+    """Send the group SIGTERM, and SIGKILL after the grace period, even if the caller is cancelled."""
+    grace = attempt.resources.grace_seconds
+    with trio.move_on_after(grace + CLOSE_SECONDS, shield=True):
+        await process.close(grace)
+    process.kill()
 
 
 async def _start(attempt: RunningAttempt, command: PreparedCommand, on_output: OutputCallback) -> SupervisedProcess:

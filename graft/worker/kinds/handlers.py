@@ -56,6 +56,14 @@ def _run_python(attempt: RunningAttempt, action: PythonAction) -> Awaitable[Any]
     return _python_handler()(attempt, action)
 
 
+def _run_script(attempt: RunningAttempt, action: RunAction) -> Awaitable[Any]:
+    if not action.services:
+        return run_command(attempt, action)
+    from graft.worker.kinds.services import run_with_services
+
+    return run_with_services(attempt, action)
+
+
 async def _run_http(attempt: RunningAttempt, action: HttpAction) -> Any:
     from graft.worker.kinds.http import run_http
 
@@ -75,7 +83,7 @@ PREPARATIONS: dict[type[Any], Callable[[WorkerResources], Awaitable[None]]] = {
 """Setup that runs before the first step of each kind, outside its timeout."""
 
 HANDLERS: dict[type[Any], Handler] = {
-    RunAction: run_command,
+    RunAction: _run_script,
     ExecAction: run_command,
     PythonAction: _run_python,
     HttpAction: _run_http,

@@ -5,9 +5,9 @@ Each line is `TIME ATTEMPT STREAM TEXT`, so the files work with `grep` and `less
     2025-11-22T21:05:00.123Z 1 out downloading
     2025-11-22T21:05:00.350Z 1 err+ … the rest of a very long line
 
-The streams are `out`, `err`, `log` for `ctx.log()`, and `graft` for Graft's own messages. A `+` marks a continuation of
-the stream's previous line. Text is stored as raw bytes and decoded by readers. We rejected JSON Lines, which quadruples
-the size of short lines and needs a tool to read.
+The streams are `out`, `err`, `log` for `ctx.log()` or a command's services, and `graft` for Graft's own messages. A `+`
+marks a continuation of the stream's previous line. Text is stored as raw bytes and decoded by readers. We rejected JSON
+Lines, which quadruples the size of short lines and needs a tool to read.
 
 A failure to write the log never fails the step.
 

@@ -40,7 +40,15 @@ import sys
 import time
 
 from graft.platform.clocks import boottime
-from graft.platform.processes import become_subreaper, children_of, group_exists, processes, start_time, watch_exit
+from graft.platform.processes import (
+    become_subreaper,
+    children_of,
+    group_exists,
+    is_exiting,
+    processes,
+    start_time,
+    watch_exit,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes another 5 ms
@@ -52,9 +60,10 @@ else:  # the C modules: their Python wrappers (enum, selectors) would double the
     import _socket as socket
 
 if TYPE_CHECKING or __package__:
-    from graft.worker.processes import process_table
+    from graft.worker.processes import process_table, reservations
 else:  # running standalone
     import process_table
+    import reservations
 
 HOLD_SECONDS = 0.01  # batching delay for output and start events
 DRAIN_SECONDS = 0.5  # time for output to arrive after exit, e.g. from the end of a pipeline
@@ -112,7 +121,7 @@ class ProgramGroup:
         self.reaped = False
         self.closing = False  # Graft requested termination
         self.deadline = 0.0  # for the grace period if `closing`, otherwise for draining output
-        self.held_output = False  # its output was still open at the deadline
+        self.left_processes = False  # it exited on its own, and its background processes had to be killed
         self.killed_at = NEVER  # when SIGKILL was sent first
 
     def signal(self, number: int) -> None:
@@ -472,7 +481,8 @@ class Supervisor:
         is_late = now >= step.deadline
         if not is_late and (not is_empty if step.closing else step.outputs):
             return
-        step.held_output = step.held_output or (is_late and not step.closing and bool(step.outputs))
+        if not step.closing and step.killed_at == NEVER:
+            step.left_processes = bool(step.outputs) or self._has_orphans(step)
         step.killed_at = min(step.killed_at, now)
         step.signal(signal.SIGKILL)
         if step.status is None or (not self._reap_group(step) and now < step.killed_at + GONE_SECONDS):
@@ -483,7 +493,18 @@ class Supervisor:
         del self.steps[step.number], self.terminating[step.number]
         (self.tags if self.adopts else self.strays).add(step.tag)
         self.sweep_at = self.sweep_at or time.monotonic() + SWEEP_SECONDS
-        self._emit("exited", number=step.number, status=step.status, held_output=step.held_output)
+        self._emit("exited", number=step.number, status=step.status, left_processes=step.left_processes)
+
+    def _has_orphans(self, step: ProgramGroup) -> bool:
+        """Return whether we have adopted a live process that is killed with this group. This needs no scan."""
+        for pid in children_of(self.pid) - self.leaders.keys() - {0}:
+            try:
+                is_own = os.getpgid(pid) == step.pid or process_table.is_below(process_table.tag_of(pid), {step.tag})
+            except OSError:
+                continue
+            if is_own and not is_exiting(pid):
+                return True
+        return False
 
     def _empty_groups(self, steps: set[ProgramGroup]) -> set[int]:
         """Return the groups that contain only their zombie leader, or none if /proc was scanned too recently."""
@@ -582,6 +603,15 @@ class Supervisor:
                 step.reaped = step.reaped or not group_exists(step.pid)
             time.sleep(0.005)
 
+    def remove_service_directories(self) -> None:
+        """Remove the directories of the services that `shut_down` has killed."""
+        # A dying Graft may close our socket before it releases its locks. An orderly one only half-closes it.
+        if any(events & select.POLLHUP for _, events in self.poll.poll(0)):
+            deadline = time.monotonic() + PARENT_POLL_SECONDS
+            while os.getppid() == self.graft_pid and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+        reservations.remove_abandoned()
+
 
 def fork_session(argv: list[bytes], env: dict[bytes, bytes], files_limit: tuple[int, int]) -> int:
     """Start a program in a new session with `fork` and `exec`. Raises OSError if it cannot be executed."""
@@ -667,4 +697,5 @@ def main() -> None:
         supervisor.send()
     finally:
         supervisor.shut_down()
+        supervisor.remove_service_directories()
     os._exit(0)  # Graft is waiting, and there is nothing to clean up

@@ -76,7 +76,7 @@ class SupervisedProcess:
         self._error: Exception | None = None  # raised by the output callback
         self.pid: int | None = None
         self.status: int | None = None  # the exit code, or -N for signal N
-        self.held_output = False  # a subprocess held its output open, and was killed
+        self.left_processes = False  # its background processes were killed when it exited
         self.failure: SpawnFailed | None = None
         self.signalled_before = False  # the supervisor received a stop signal before the start
         self._starter: trio.lowlevel.Task | None = None  # the task in `wait_started`
@@ -229,9 +229,10 @@ class _Connection:
     def _on_output(self, number: int, stream: str, data: bytes) -> None:
         self.processes[number].receive(stream, data)
 
-    def _on_exited(self, number: int, status: int, held_output: bool) -> None:
+    def _on_exited(self, number: int, status: int, left_processes: bool) -> None:
         process = self.processes[number]
-        process.status, process.held_output = status, held_output
+        process.status = status
+        process.left_processes = left_processes
         self._forget(process)
 
     def _on_stop_signal(self) -> None:

@@ -1,0 +1,162 @@
+"""The services of a `run` step, and the warning about other background processes."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from graft.plan import DeclaredSecret, Node
+from graft.plan.actions import RunAction, StepService
+from graft.plan.codec import decode_node, encode_action, encode_node, node_version
+from graft.plan.error_types import is_definite
+from graft.platform import LINUX
+from graft.platform.processes import parent_of, start_time
+from graft.worker.kinds.commands import BACKGROUND_KILLED
+from graft.worker.processes import reservations
+from tests.support.attempts import error, everywhere, long_grace, value
+from tests.support.waiting import until
+
+HOUR_MS = 3_600_000
+FOREVER = "while true; do sleep 0.02; done"
+
+
+def service(name="db", before=":", then=FOREVER):
+    """Return a service that is ready once it has run `before`, and written its directory and its pid to files."""
+    script = f'{before}; echo "$SERVICE_{name.upper()}_DIR" > {name}.dir; echo $$ > {name}.pid; {then}'
+    return StepService(name, script, f"test -s {name}.pid", HOUR_MS)
+
+
+def is_gone(bench, name="db"):
+    directory = Path((bench.base / f"{name}.dir").read_text().strip())
+    return not directory.exists() and not start_time(int((bench.base / f"{name}.pid").read_text()))
+
+
+def test_only_steps_with_services_change_their_encoding():
+    node = Node("a", RunAction("true", services=(service(),)))
+    assert decode_node(encode_node(node)) == node
+    assert node_version(node) == 14
+    assert b"services" not in encode_action(RunAction("true"))
+
+
+@everywhere
+async def test_command_reaches_its_service(bench):
+    python = f'"{sys.executable}" -IS -c'
+    address = "('127.0.0.1', $SERVICE_MY_DB_PORT)"
+    serve = f"import socket; s = socket.create_server({address})\nwhile True: s.accept()[0].send(b'$WORD')"
+    ask = f'{python} "import socket; print(socket.create_connection({address}).recv(9).decode())"'
+    server = StepService("my-db", f'ls -A "$SERVICE_MY_DB_DIR"; basename "$PWD"; {python} "{serve}"', ask, HOUR_MS)
+    (bench.base / "inner").mkdir()
+    assert value(await bench.run(ask, services=(server,), env={"WORD": "pong"}, cwd="inner")) == "pong"
+    assert bench.log() == ["log [my-db] inner", "out pong"]
+
+
+@long_grace
+async def test_services_start_in_order_and_stop_in_reverse(bench):
+    services = (service(name, f"trap 'echo -{name} >> order; exit' TERM; echo +{name} >> order") for name in "ba")
+    value(await bench.run("echo command >> order", services=tuple(services)))
+    assert (bench.base / "order").read_text().split() == ["+b", "+a", "command", "-a", "-b"]
+    assert is_gone(bench, "a")
+    assert is_gone(bench, "b")
+
+
+async def test_service_that_is_never_ready_is_a_definite_failure(bench):
+    failure = error(await bench.run("touch ran", services=(service(), StepService("api", FOREVER, FOREVER, 50))))
+    assert (failure.type, failure.title) == ("service.unready", "the service `api` was not ready after 0.05 s")
+    assert is_definite(failure.type)
+    assert not (bench.base / "ran").exists()
+    assert is_gone(bench)
+
+
+async def test_exit_before_readiness_shows_the_output(bench):
+    failure = error(await bench.run("true", services=(StepService("db", "echo forked", "false", HOUR_MS),)))
+    assert (failure.type, failure.detail) == ("service.unready", "forked")
+    assert "foreground" in failure.title
+
+
+@pytest.mark.parametrize("command", [FOREVER, 'while kill -0 "$(cat db.pid)"; do sleep 0.01; done; exit 1'])
+async def test_exit_interrupts_the_command(bench, command):
+    dying = service(then="until test -e ran; do sleep 0.02; done; echo corrupt >&2; exit 3")
+    failure = error(await bench.run(f"touch ran; {command}", services=(dying,)))
+    assert (failure.type, failure.detail) == ("service.exited", "corrupt")
+    assert not is_definite(failure.type)
+    assert is_gone(bench)
+
+
+@pytest.mark.parametrize("is_ready", [True, False])
+async def test_cancellation_stops_the_services(bench, is_ready):
+    hold = f"touch held; {FOREVER}"
+    services = (service(), StepService("api", FOREVER, "true" if is_ready else hold, HOUR_MS))
+    pending = bench.start(bench.assign(RunAction(hold, services=services)))
+    await until((bench.base / "held").exists)
+    pending.cancel()
+    assert (await pending.wait()).status == "cancelled"
+    assert is_gone(bench)
+
+
+async def test_output_of_a_service_is_no_heartbeat(bench):
+    chatty = service(then="while true; do echo x; echo x >&$GRAFT_HEARTBEAT_FD; sleep 0.01; done")
+    outcome = await bench.do(RunAction(FOREVER, services=(chatty,)), heartbeat_ms=100)
+    assert outcome.error.type == "heartbeat"
+    assert is_gone(bench)
+
+
+async def test_secrets_are_redacted_in_the_output(bench, monkeypatch):
+    monkeypatch.setenv("TEST_KEY", "first-half\nsecond-half")
+    bench.secrets["KEY"] = DeclaredSecret("KEY", "env", "TEST_KEY")
+    env = ("dict", (("const", "KEY"), ("var", "secrets.KEY")))
+    leaky = StepService("db", 'echo "key $KEY"; exit 1', "false", HOUR_MS)
+    assert error(await bench.do(RunAction("true", env, services=(leaky,)))).detail == "key ***"
+    assert bench.log() == ["log [db] key ***"]
+
+
+@pytest.mark.release
+@pytest.mark.skipif(not LINUX, reason="finds the host through /proc")
+@pytest.mark.parametrize("place", ["hosted"], indirect=True)
+async def test_killed_host_leaves_nothing(bench):
+    pending = bench.start(bench.assign(RunAction(f"touch held; {FOREVER}", services=(service(),))))
+    await until((bench.base / "held").exists)
+    supervisor = parent_of(int((bench.base / "db.pid").read_text()))
+    host = parent_of(supervisor)
+    os.kill(supervisor, signal.SIGSTOP)  # Only the member can clean up now.
+    os.kill(host, signal.SIGKILL)
+    assert (await pending.wait()).status == "lost"
+    await until(lambda: is_gone(bench))
+
+
+def test_reserving_removes_only_abandoned_directories(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    first = reservations.reserve()
+    abandoned = Path(first.directory).with_name("1")
+    (abandoned / "data").mkdir(parents=True)
+    abandoned.chmod(0o500)
+    second = reservations.reserve()
+    assert not abandoned.exists()
+    assert os.listdir(first.directory) == []
+    with pytest.raises(BlockingIOError):
+        reservations.Reservation(str(abandoned.parent), first.port)
+    first.release()
+    second.release()
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_linked_root_is_neither_used_nor_cleaned(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    (tmp_path / "photos/2020").mkdir(parents=True)
+    (tmp_path / f"graft-services-{os.geteuid()}").symlink_to("photos")
+    with pytest.raises(PermissionError, match="set TMPDIR"):
+        reservations.reserve()
+    assert (tmp_path / "photos/2020").exists()
+
+
+@pytest.mark.skipif(not LINUX, reason="needs a subreaper")
+@pytest.mark.parametrize(
+    ("launcher", "end", "is_reported"), [("", ":", True), ("setsid nohup", ":", True), ("", "kill -9 $!", False)]
+)
+async def test_killed_background_process_is_reported(bench, launcher, end, is_reported):
+    start = f"mkfifo up never; {launcher} sh -c 'echo > up; read x < never' > /dev/null 2>&1 & cat up"
+    outcome = await bench.run(f"{start}; {end}")
+    assert outcome.status == "succeeded"
+    assert (BACKGROUND_KILLED in outcome.source) == is_reported
+    assert (f"graft warning: {BACKGROUND_KILLED}" in bench.log()) == is_reported
