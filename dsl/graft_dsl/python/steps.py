@@ -120,7 +120,7 @@ class Planned(_Step[R]):
         return self._set("when", condition, 0)
 
     @field_or_method
-    def repeat(self, until: Any, *, max: int | Reference, every: Any = None) -> Self:
+    def repeat(self, until: Any, *, max: Any, every: Any = None) -> Self:
         """Run this step repeatedly until a condition is true.
 
         Args:
@@ -275,7 +275,7 @@ class PlannedScope(Planned[Any]):
                 reject_carried(node, is_map="repeat" not in loops)
 
 
-def repeat(step: Planned[R], /, until: Any, *, max: int | Reference, every: Any = None) -> Planned[R]:
+def repeat(step: Planned[R], /, until: Any, *, max: Any, every: Any = None) -> Planned[R]:
     """Run `step` repeatedly until a condition is true. Equivalent to `Planned.repeat`."""
     return step.repeat(until, max=max, every=every)
 

@@ -86,6 +86,11 @@ _NUMBERED = re.compile(r"(?:exit\.)?([0-9]{1,9})")
 _ANY_PERCENT = re.compile(r"\s*[0-9]{1,9}(\.[0-9]{1,9})?\s*%\s*")
 
 
+def _has_expression(value: Any) -> bool:
+    """Return whether a value is a string with a `${` that is not escaped."""
+    return isinstance(value, str) and "${" in value.replace("$${", "")
+
+
 def describe_value(value: Any) -> str:
     """Describe a value for the "got" line, e.g. `a string, "5"`."""
     kind = _KIND_NAMES.get(type(value), "a value")
@@ -186,7 +191,7 @@ class ValueReader:
     def integer(self, shape: Integer, value: Any, at: At) -> Any:
         if shape.unlimited is not None and value == UNLIMITED:
             return shape.unlimited
-        if shape.or_template and isinstance(value, str) and "${" in value:
+        if shape.or_template and _has_expression(value):
             return self.templated(value, at)
         if self.reject_template(value, at):
             return INVALID
@@ -224,7 +229,7 @@ class ValueReader:
         return value
 
     def duration(self, shape: Duration | DurationTemplate, value: Any, at: At) -> Any:
-        if isinstance(shape, Duration) and shape.or_template and isinstance(value, str) and "${" in value:
+        if isinstance(shape, Duration) and shape.or_template and _has_expression(value):
             return self.templated(value, at)
         if self.reject_template(value, at):
             return INVALID

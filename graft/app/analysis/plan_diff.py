@@ -118,6 +118,9 @@ def _flatten_fields(record: Any, prefix: str, brief: bool) -> Iterator[tuple[str
             yield from _flatten_fields(value, prefix, brief)
         elif attrs.has(type(value)):
             yield from _flatten_record(value, key, brief)
+        elif field.name == "computed_limits":  # These follow their placeholders, and so replace them.
+            for name, tree in value:
+                yield from _flatten_expression(tree, prefix + name)
         elif field.type == _PARTS:
             yield key, ", ".join(item if isinstance(item, str) else f"${{ {render(item)} }}" for item in value)
         elif "Tree" in str(field.type) and isinstance(value, tuple):

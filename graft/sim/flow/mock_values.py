@@ -22,6 +22,7 @@ from graft.expressions.functions import DATE_FUNCTIONS
 from graft.expressions.trees import operation_of
 from graft.plan import Block, Node, Param, Plan
 from graft.plan.actions import FlowAction, ValueAction
+from graft.plan.computed_limits import COUNTS, REPEAT_EVERY
 from graft.plan.python_types import MAX_POSITIONS, PythonType, parse_python_type, part_type
 from graft.plan.types import Type, field_type, head, is_number, problems
 
@@ -167,6 +168,8 @@ class _Reader:
             local_names[node.for_each.name] = _read(node.for_each.items, names).item()
         for tree in expressions_in(node):
             _read(tree, local_names)
+        for key, tree in node.computed_limits:
+            _read_limit(key, tree, local_names)
         if isinstance(node.action, ValueAction):
             _value(node.action.value, local_names).unify(result)
         opened = node.action.opens()
@@ -203,6 +206,17 @@ def _read(tree: Tree, names: Mapping[str, ValueUsage]) -> ValueUsage:
             case ("attr" | "index", *_):
                 _value(part, names)  # registers the field or item on its owner
     return _value(tree, names)
+
+
+def _read_limit(key: str, tree: Tree, names: Mapping[str, ValueUsage]) -> None:
+    """Record that an expression must give a valid limit."""
+    if key in COUNTS:
+        _value(tree, names).known().is_number = True
+    elif tree[0] == "format":  # It appends a unit.
+        for part in tree[1:]:
+            _value(part, names).prefer("1")
+    else:
+        _value(tree, names).prefer("1s" if key == REPEAT_EVERY else "1h")
 
 
 def _read_typed(tree: Tree, types: list[PythonType], names: Mapping[str, ValueUsage]) -> None:
@@ -278,7 +292,9 @@ def expressions_in(record: Any) -> Iterator[Tree]:
     if attrs.has(type(record)):
         for field in attrs.fields(type(record)):
             value = getattr(record, field.name)
-            if "Tree" in str(field.type) and isinstance(value, tuple) and value:
+            if field.name == "computed_limits":
+                yield from (tree for _, tree in value)
+            elif "Tree" in str(field.type) and isinstance(value, tuple) and value:
                 parts = value if str(field.type).startswith("tuple") else (value,)
                 yield from (part for part in parts if isinstance(part, tuple))  # cache keys also contain strings
             else:

@@ -40,7 +40,7 @@ def test_a_python_dag_computes_its_limits(graft, write):
     Path("limited.py").write_text("""
 from datetime import timedelta
 from pathlib import Path
-from graft import flow, item, task
+from graft import flow, item, task, template
 
 @task
 def log(name: str) -> int:
@@ -49,12 +49,31 @@ def log(name: str) -> int:
 
 @flow
 def limited(n: int = 1, t: timedelta = timedelta(hours=1)):
-    logs = log.map(["a"], max_parallel=n, timeout=t * 2, artifacts=[f"{item}.l*"])
+    logs = log.map(["a"], max_parallel=n, timeout=t * 2, artifacts=[template("{}.l*", item)])
     logs.repeat(until=lambda count: count == 1, max=n + 1, every=t)
 """)
     result = graft("run", "limited.py")
     assert result.code == 0, result.err
     assert "a.log" in graft("artifacts", "last").out
+
+
+def test_a_hook_takes_a_default_timeout_from_the_params(graft, write):
+    result = run(graft, "defaults.timeout = '${ params.t }'\non.success.run = 'sleep 600'\nnodes.a.value = 1")
+    assert "timed out after" in result.err
+
+
+def test_the_simulator_mocks_a_result_that_is_a_valid_limit(graft, write):
+    Path("flow.toml").write_text("nodes.a.run = 'echo 1m'\nnodes.b = { run = 'true', timeout = '${ a.out }' }")
+    result = graft("sim", "flow.toml", "--seeds", "1")
+    assert result.code == 0, result.err
+
+
+def test_an_upgrade_evaluates_the_template_of_a_step_that_starts_over(graft, write):
+    node = "[nodes.a]\nrun = 'true'\ntimeout = '${ params.n } moons'"
+    assert run(graft, node).code == 1
+    Path("flow.toml").write_text(PARAMS + node.replace(" moons", "h"))
+    result = graft("upgrade", "last", "--to", "flow.toml")
+    assert result.code == 0, result.err
 
 
 def test_each_item_has_its_own_timeout(graft, write):

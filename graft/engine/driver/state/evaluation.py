@@ -21,6 +21,7 @@ from graft.engine.commands import Decision
 from graft.engine.driver.result_limits import ResultLimits
 from graft.engine.driver.state.answers import encode_question, stored_mismatch, timeout_answer
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.driver.state.hooks import lookup_of
 from graft.engine.driver.state.map_items import encode_items
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reasons import brief_value, reason_of
@@ -154,7 +155,7 @@ class Decider:
 
     def decide(self, effect: Decide, block: Block, node: Node | None) -> Decision:
         """Evaluate a step's expressions or, for ordinal NONE, a loop's `until` or (without `node`) a flow's outputs."""
-        lookup = self._values.lookup(*effect.key)
+        lookup = lookup_of(self._values, self._paths, effect.key)
         run, scope, ordinal = effect.key
         iterations = self._values.scope(run, scope).created  # read first: in a thread, the loop may advance meanwhile
         hidden = lookup.secrets()
