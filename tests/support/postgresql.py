@@ -14,18 +14,24 @@ from tests.support.programs import find_program
 from tests.support.waiting import until_sync
 
 
+def find_programs(directory):
+    """Return the directory of PostgreSQL's programs. If only root can reach them, copy them into `directory`."""
+    programs = Path(find_program("postgres", "postgresql")).resolve().parent
+    if os.getuid() == 0 and not all(parent.stat().st_mode & 0o001 for parent in programs.parents):
+        return shutil.copytree(programs.parent, Path(directory, "programs"), symlinks=True) / "bin"
+    return programs
+
+
 @pytest.fixture(scope="session")
 def postgresql():
     """Start a server that listens only on a socket in a private directory, and yield that directory."""
-    programs = Path(find_program("postgres", "postgresql")).resolve().parent
     with tempfile.TemporaryDirectory(prefix="graft-pg-") as directory:
+        programs = find_programs(directory)
         options = {"cwd": directory}
         if os.getuid() == 0:  # PostgreSQL refuses to run as root
             nobody = pwd.getpwnam("nobody")
             shutil.chown(directory, nobody.pw_uid, nobody.pw_gid)
             options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
-            if not all(parent.stat().st_mode & 0o001 for parent in programs.parents):  # such as below /root
-                programs = shutil.copytree(programs.parent, Path(directory, "programs"), symlinks=True) / "bin"
         initdb = [programs / "initdb", "-A", "trust", "-U", "graft", "-E", "UTF8", "--no-locale", "--no-sync", "data"]
         subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, **options)
         log = Path(directory, "log")
