@@ -313,13 +313,16 @@ def _record_options(keys: dict[str, Any]) -> dict[str, Argument]:
     return {key: Argument(value, site, key) for key, value in keys.items()}
 
 
-def _map_arguments(items: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+def _map_arguments(items: Any, args: tuple[Any, ...], kwargs: dict[str, Any], params: Any) -> dict[str, Any]:
     """Prepend the item to a mapped call's arguments, unless they already reference it."""
     if items is _NO_ITEMS:
         hint = "pass the list first, without a keyword: `.map(items)`; for a later parameter, add `parameter=item`"
         raise Misuse("`.map()` requires the items as its first argument", hint, code="GR604")
     name = kwargs.get("as_", "item")
-    is_read = reads_own_item((args, kwargs), name, current_recording("`.map()`").block, call_site())
+    # Reading the item in one of these options does not pass it to the task.
+    options = {"artifacts", "artifacts_", "timeout", "timeout_"}.difference(params or ())
+    arguments = {key: value for key, value in kwargs.items() if key not in options}
+    is_read = reads_own_item((args, arguments), name, current_recording("`.map()`").block, call_site())
     first = () if is_read else (Reference(("var", name)),)
     keys = {"for_each": Argument(snapshot(list(items) if is_array(items) else items), call_site(), 0)}
     return {"args": (*first, *args), "kwargs": kwargs, "keys": keys, "shift": int(is_read)}
@@ -436,7 +439,7 @@ class Task(Generic[P, R]):
         """
         if in_async_flow() and items is not _NO_ITEMS:
             return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
-        call = _map_arguments(items, args, kwargs)
+        call = _map_arguments(items, args, kwargs, self._params)
         keys = call.pop("keys")
         return self.plan(call.pop("args"), call.pop("kwargs"), keys=keys, **call)
 
@@ -579,7 +582,7 @@ class FlowFunction:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
             return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
-        call = _map_arguments(items, args, kwargs)
+        call = _map_arguments(items, args, kwargs, self.params)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
     @functools.cached_property
@@ -674,7 +677,7 @@ class FlowFile:
         """Run the sub-flow once per item. See `Task.map`."""
         if in_async_flow() and items is not _NO_ITEMS:
             return cast("Planned[Any]", typed_runtime().call_map(self, items, args, kwargs))
-        call = _map_arguments(items, args, kwargs)
+        call = _map_arguments(items, args, kwargs, self.params)
         return self._plan(call.pop("args"), call.pop("kwargs"), **call)
 
     def _plan(self, args: tuple[Any, ...], kwargs: dict[str, Any], **extra: Any) -> Planned[Any]:
