@@ -100,7 +100,7 @@ ADVICE: dict[str, str] = {
     ),
     **{key: f"for a Slurm job, set `executor_options.{key}`" for key in ("partition", "account")},
     **dict.fromkeys(
-        ("services", "sidecars", "daemon", "background"),
+        ("sidecars", "daemon", "background"),
         "declare a server on the `run` step that uses it: `[nodes.STEP.services.NAME]`, with `run` and `ready`",
     ),
     "name": "the table header names the node: `[nodes.NAME]`; use `doc` for a description",
