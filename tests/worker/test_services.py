@@ -95,6 +95,17 @@ async def test_cancellation_stops_the_services(bench, is_ready):
     assert is_gone(bench)
 
 
+async def test_step_that_is_stopped_before_readiness_logs_the_last_probe(bench):
+    probe = f"if test -e probed; then touch held; {FOREVER}; fi; touch probed; echo refused; exit 7"
+    pending = bench.start(bench.assign(RunAction("true", services=(StepService("db", FOREVER, probe, HOUR_MS),))))
+    await until((bench.base / "held").exists)
+    pending.cancel()
+    await pending.wait()
+    log = "\n".join(bench.log())
+    assert "waiting for the service `db`: `ready` exited with 7" in log
+    assert "refused" in log
+
+
 async def test_output_of_a_service_is_no_heartbeat(bench):
     chatty = service(then="while true; do echo x; echo x >&$GRAFT_HEARTBEAT_FD; sleep 0.01; done")
     outcome = await bench.do(RunAction(FOREVER, services=(chatty,)), heartbeat_ms=100)

@@ -15,6 +15,7 @@ from graft_dsl.suggest import closest, format_names
 
 MAX_SHOWN_TYPE = 80
 MAX_SHOWN_NODES = 8
+_SERVICE_VARIABLE = re.compile(r"SERVICE_[A-Z0-9_]+_(PORT|DIR)")
 _DASHED = re.compile(r"[A-Za-z]\w*(?:-\w+)+", re.ASCII)
 
 
@@ -116,7 +117,9 @@ def _unknown_name(name: str, scope: ExpressionScope) -> TypeProblem:
     if guess is not None and guess in scope.nodes:
         guess = f"{node_text(guess)}.out"
     advice = f"did you mean `{guess}`?" if guess else None
-    if guess is None and name.isupper():  # probably an environment variable
+    if _SERVICE_VARIABLE.fullmatch(name):
+        advice = f"a service's variables exist only in its step's scripts: write `${name}` in `run`"
+    elif guess is None and name.isupper():  # probably an environment variable
         advice = f"{VARIABLES['env']}; in a script, write `${name}` without braces"
     return TypeProblem("GR120", f"unknown name `{name}`", advice)
 

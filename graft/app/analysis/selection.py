@@ -28,6 +28,7 @@ from graft.app.analysis.reused_types import check_reused_types
 from graft.app.analysis.suggestions import closest
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan
+from graft.plan.actions import GroupAction
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.plan.partial_runs import isolate, names_read
@@ -39,6 +40,8 @@ from graft.statuses import BAD
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.runs import RunView, StepView
+
+MAX_SHOWN_NODES = 8
 
 
 @frozen
@@ -75,10 +78,7 @@ def select_targets(flow: Plan, targets: Sequence[str]) -> Selection:
             hint="give the flow a param that makes it return early",
         )
     for name in targets:
-        outer = name.partition("/")[0].partition("[")[0]
-        _check_name(block, outer, is_only=False)
-        if outer != name:
-            raise UsageError(f"{name} is inside another node", hint=f"use --up-to {outer}, which runs it as a whole")
+        _check_target(flow, name)
     plan = with_targets(flow, targets)
     names = {node.name for node in block.nodes}
     omitted = omitted_nodes(plan, names)
@@ -254,6 +254,29 @@ def _node(block: Block, name: str) -> Node:
     return next(node for node in block.nodes if node.name == name)
 
 
+def _check_target(flow: Plan, name: str) -> None:
+    """Raise UsageError unless `name` is a top-level node."""
+    names = {node.name for node in flow.root.nodes}
+    if name in names:
+        return
+    parts = name.replace(",", " ").split()
+    if len(parts) > 1 and names.issuperset(parts):
+        options = " ".join(f"--up-to {part}" for part in parts)
+        raise UsageError("--up-to takes one node", hint=f"repeat the option: {options}")
+    outer = name.partition("/")[0].partition("[")[0]
+    if outer not in names:
+        outer = next((node.name for node in flow.root.nodes if _contains(flow, node, outer)), outer)
+    _check_name(flow.root, outer, is_only=False)
+    raise UsageError(f"{name} is inside {outer}", hint=f"use --up-to {outer}, which runs it as a whole")
+
+
+def _contains(flow: Plan, node: Node, name: str) -> bool:
+    """Return whether `node` is a group that has a node called `name`, at any depth."""
+    if not isinstance(node.action, GroupAction):
+        return False
+    return any(child.name == name or _contains(flow, child, name) for child in flow.blocks[node.action.block].nodes)
+
+
 def _check_name(block: Block, name: str, *, is_only: bool) -> None:
     names = [node.name for node in block.nodes]
     if name in names:
@@ -269,7 +292,10 @@ def _check_name(block: Block, name: str, *, is_only: bool) -> None:
             hint += f", unless {outer} sets `each_key`"
         raise UsageError(f"{name} is inside another node", hint=hint)
     close = closest(name, names)
-    hint = f"did you mean {close[0]}?" if close else f"it has {', '.join(names[:8])}"
+    shown = ", ".join(names[:MAX_SHOWN_NODES])
+    if len(names) > MAX_SHOWN_NODES:
+        shown += f" and {len(names) - MAX_SHOWN_NODES} more"
+    hint = f"did you mean {close[0]}?" if close else f"it has {shown}"
     raise UsageError(f"the flow {block.name} has no node {name}", hint=hint)
 
 

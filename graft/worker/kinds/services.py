@@ -184,14 +184,23 @@ class _ServiceGroup:
     async def _wait_until_ready(self, service: StepService) -> None:
         report = "`ready` did not finish"
         delay = MIN_PROBE_SECONDS
-        with trio.move_on_after(service.ready_timeout_ms / 1000):
-            while True:
-                status, output = await self._probe(service)
-                if status == 0:
-                    return
-                report = f"`ready` {_describe_exit(status)}\n{output}".rstrip()
-                await trio.sleep(delay)
-                delay = min(2 * delay, MAX_PROBE_SECONDS)
+        try:
+            with trio.move_on_after(service.ready_timeout_ms / 1000):
+                while True:
+                    status, output = await self._probe(service)
+                    if status == 0:
+                        return
+                    report = f"`ready` {_describe_exit(status)}\n{output}".rstrip()
+                    await trio.sleep(delay)
+                    delay = min(2 * delay, MAX_PROBE_SECONDS)
+        except trio.Cancelled:
+            if self._exited:
+                raise
+            # The step's own timeout may expire first, and its error does not mention the service.
+            if redactor := self._attempt.redactor:
+                report = redactor.excerpt(report)
+            self._attempt.log.note(f"stopped while waiting for the service `{service.name}`: {report}")
+            raise
         title = f"the service `{service.name}` was not ready after {render_seconds(service.ready_timeout_ms)}"
         raise StepFailure(SERVICE_UNREADY, title, f"{self._outputs[service.name].tail.text()}\n{report}".lstrip("\n"))
 

@@ -143,6 +143,8 @@ def test_a_param_keeps_the_flag_and_steps_do_not_inherit_the_variable(graft, wri
     [
         ("--up-to tests", "did you mean test?"),
         ("--up-to lint/style", "use --up-to lint,"),
+        ("--up-to style", "style is inside lint"),
+        ("--up-to lint,test", "--up-to lint --up-to test"),
         ("--up-to tidy", "is a `finally` node"),
         ("--up-to test --from build", "cannot be used with --from"),
         ("--up-to test --alias nightly", "cannot be used with an alias"),
@@ -154,3 +156,8 @@ def test_an_invalid_selection_is_explained(graft, write, options, message):
     result = graft("run", "flow.toml", *options.split())
     assert result.code == 2
     assert message in result.err
+
+
+def test_a_shortened_list_of_nodes_counts_the_rest(graft, write):
+    write("flow.toml", "\n".join(f"nodes.{name}.value = 1" for name in "abcdefghij"))
+    assert "g, h and 2 more" in graft("run", "flow.toml", "--up-to", "unknown").err
