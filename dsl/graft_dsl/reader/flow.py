@@ -157,6 +157,10 @@ class _FlowReader:
         guess = _synonym(key, TOP_LEVEL_KEYS) or (
             f"nodes.{key}" if is_node else self.report.closest(key, TOP_LEVEL_KEYS)
         )
+        if key == "services":
+            hint = "a service belongs to the `run` step that uses it: `[nodes.STEP.services.NAME]`"
+            self.values.report_unknown_key(key, TOP_LEVEL_KEYS, (key,), "at the top level", help=hint)
+            return
         if guess is None and key in (*KINDS, *MODIFIERS):
             self.values.report_unknown_key(
                 key,

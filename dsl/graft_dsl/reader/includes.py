@@ -123,6 +123,16 @@ def merge_missing(
         elif isinstance(own[key], dict) and isinstance(value, dict):
             own[key] = dict(own[key])
             merge_missing(own[key], value, source, (*at, key), other_source, (*other_at, key))
+            if key == "services" and _is_node(at):
+                # Services start in order, which overriding one of them must not change.
+                own[key] = value | own[key]
+
+
+def _is_node(at: At) -> bool:
+    """Return whether a path leads to a node or a template, or to its undo or check."""
+    if len(at) < 2 or at[0] not in ("nodes", "finally", "templates"):
+        return False
+    return set(at[2:]) <= {"undo", "check"} or _is_node(at[2:])
 
 
 def apply_template(
