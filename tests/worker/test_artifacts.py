@@ -178,3 +178,9 @@ async def test_staging_stops_when_the_step_is_cancelled(
     may_go_on.set()
     await until(is_over.is_set)
     assert len(list((tmp_path / "files" / "handed").iterdir())) == 1
+
+
+@pytest.mark.parametrize("pattern", ["{a,b}", "$NAME"])
+async def test_unmatched_shell_syntax_is_explained(bench: Bench, pattern: str) -> None:
+    await bench.do(RunAction("touch a b"), artifacts=(pattern,))
+    assert "braces and shell variables are not expanded" in bench.log()[0]

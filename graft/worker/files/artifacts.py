@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 MAX_ARTIFACTS: Final = 1000  # per attempt
 MAX_NAMES: Final = 128 * 1024  # total length of their names, which are written to the Raft log
 LEFTOVERS_SHOWN: Final = 10
+EXPANSION_HINT: Final = "braces and shell variables are not expanded: use wildcards, or a template such as `${ item }`"
 LEFTOVER_HINT: Final = "if the step deliberately leaves a file as it is, let it `touch` the file"
 
 
@@ -295,7 +296,9 @@ class StepFiles:
             found = [(pattern, files) for pattern in locations if (files := pattern.files())]
             if not found:
                 directories = " or ".join(pattern.directory for pattern in locations)
-                self._attempt.log.note(f"{key}: no file in {directories} matches {locations[0].name}")
+                name = locations[0].name
+                hint = f"; {EXPANSION_HINT}" if "{" in name or "$" in name else ""
+                self._attempt.log.note(f"{key}: no file in {directories} matches {name}{hint}")
                 continue
             for pattern, files in found:  # noqa: B007 - the last one counts if all have only leftovers
                 ignored = self._leftovers(files, is_result=key == "output_path")
