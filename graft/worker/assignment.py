@@ -38,6 +38,7 @@ class CacheHit(msgspec.Struct, frozen=True):
     dependencies: KeyParts = ()  # see `graft.worker.cache.dependencies`
     has_dependents: bool = False  # a later step may rely on the files that this one writes
     key_digest: int = 0  # to report in the outcome
+    is_final: bool = False  # No step follows this one, so its files are what the user asked for.
 
 
 CacheLookup = Callable[[KeyParts, Callable[[CacheHit | None], None]], None]

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from graft.ids import KeyParts
 from graft.plan.actions import PythonAction
-from graft.plan.artifacts import files_in, is_stored
+from graft.plan.artifacts import below_scratch, files_in, is_stored
 from graft.plan.records import CODE, FILES
 from graft.plan.types import problems
 from graft.statuses import WARNING_PREFIX
@@ -63,6 +63,7 @@ async def run_cached(
         cached is not None
         and await _is_still_valid(attempt, cached.value)
         and await _paths_are_intact(function, cached)
+        and await _outputs_are_in_place(attempt, cached)
         and (dependencies is None or await dependencies.are_current(cached))
     ):
         if attempt.assignment.may_read_shared_results():  # the key may be that of another run's file
@@ -165,6 +166,33 @@ async def _paths_are_intact(function: PythonFunction | None, cached: CacheHit) -
             return False
 
     return not paths or await in_thread(check, AbandonFlag())
+
+
+async def _outputs_are_in_place(attempt: RunningAttempt, cached: CacheHit) -> bool:
+    """Return whether the files at `output_path` match a cached result, if anyone may open them by name.
+
+    A hit writes no files. The stored copies suffice for steps that read the result, but not for a step that only
+    `needs` this one, or for a user who expects the flow's final products in its directory.
+    """
+    from graft.worker.cache.digests import DIGESTS
+
+    assignment = attempt.assignment
+    if getattr(assignment.node.action, "output", "") not in ("file", "files"):
+        return True
+    files = list(files_in(msgspec.json.decode(cached.value)))
+    if not cached.has_dependents:
+        if not (cached.is_final and assignment.workspace.is_shared):
+            return True
+        files = [file for file in files if below_scratch(file["path"]) is None]
+    abandoned = AbandonFlag()
+
+    def check() -> bool:
+        return all(DIGESTS.digest(attempt.files.locate(file["path"]), abandoned) == file["sha256"] for file in files)
+
+    try:
+        return await in_thread(check, abandoned)
+    except OSError:
+        return False
 
 
 async def _look_up(attempt: RunningAttempt, key: KeyParts) -> CacheHit | None:

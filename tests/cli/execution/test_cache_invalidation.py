@@ -102,10 +102,10 @@ def test_a_command_that_names_its_outputs_is_reused_while_they_are_intact(graft,
         "declared": "run = 'uniq v.txt e.out'\noutput = 'file'\noutput_path = 'e.out'",
     }
     write_flow(nodes)
-    for version, hits in [("1", 0), ("1", 6), ("2", 0), ("2", 6), ("1", 2)]:
+    for version, hits in [("1", 0), ("1", 6), ("2", 0), ("2", 6), ("1", 1)]:
         write("v.txt", f"{version}\n")
         assert run(graft, "flow.toml")[1] == hits
-        assert {Path(name).read_text() for name in ("a.out", "build/b.out", "c.out")} == {f"{version}\n"}
+        assert {Path(name).read_text() for name in ("a.out", "build/b.out", "c.out", "e.out")} == {f"{version}\n"}
 
 
 @pytest.mark.parametrize(
@@ -275,3 +275,30 @@ def test_an_import_that_is_added_during_a_run_is_found(write, tmp_path):
     assert modules.current() == files[:1]
     write("growing.py", "import added")
     assert modules.current() == files
+
+
+BUILD = "run = 'uniq v.txt built'\noutput = '{output}'\noutput_path = 'built'"
+
+
+@pytest.mark.parametrize("output", ["file", "files"])
+@pytest.mark.parametrize("readers", [{}, {"read": "needs = ['build']\nrun = 'cat built'"}], ids=["final", "needed"])
+def test_a_stale_or_missing_target_is_rebuilt(graft, write, output, readers):
+    write_flow({"build": BUILD.format(output=output), **readers})
+    for version in "121":
+        write("v.txt", f"{version}\n")
+        run(graft, "flow.toml")
+        assert Path("built").read_text() == f"{version}\n"
+    assert run(graft, "flow.toml")[1] == 1 + len(readers)
+    Path("built").unlink()
+    run(graft, "flow.toml")
+    assert Path("built").read_text() == "1\n"
+
+
+def test_a_file_that_is_passed_as_a_result_is_not_rebuilt(graft, write):
+    write_flow({"build": BUILD.format(output="file"), "read": "run = 'cat'\nstdin = '${ build.out }'"})
+    write("v.txt", "1\n")
+    run(graft, "flow.toml")
+    Path("built").unlink()
+    assert run(graft, "flow.toml")[1] == 2
+    run(graft, "flow.toml", "--up-to", "build")
+    assert Path("built").read_text() == "1\n"

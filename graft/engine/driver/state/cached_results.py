@@ -78,6 +78,10 @@ class NeededKeys:
                 return True
         return False
 
+    def is_final(self, key: StepKey) -> bool:
+        """Return whether no later step depends on this one, or on one of its groups."""
+        return not any(self._values.graph(scope).successors[ordinal] for scope, ordinal in self._positions(key))
+
     def _positions(self, key: StepKey) -> Iterator[tuple[Scope, int]]:
         """Yield the position of a step's node, then those of the nodes around it."""
         run, number, ordinal = key
@@ -134,7 +138,8 @@ def cache_lookup(
     if is_under_undo(state, step):
         return lambda _parts, take: take(None)
     run, name = state.run_of(step), state.name_of(step)
-    return partial(_look_up, view, state, run, name, path, needed.of(key, node), needed.has_dependents(key))
+    needs = needed.of(key, node)
+    return partial(_look_up, view, state, run, name, path, needs, needed.has_dependents(key), needed.is_final(key))
 
 
 def _look_up(
@@ -145,6 +150,7 @@ def _look_up(
     path: str,
     needs: KeyParts,
     has_dependents: bool,
+    is_final: bool,
     parts: KeyParts,
     take: Callable[[CacheHit | None], None],
 ) -> None:
@@ -159,7 +165,7 @@ def _look_up(
     age = _format_age(state.meta.wall - cached.created_at)
     source = f"{_origin(cached.run, cached.path)}{age} old"
     created_at, digest = cached.created_at + state.meta.clock_offset, key_digest(parts, cached.dependencies)
-    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest))
+    take(None if value is None else CacheHit(value, source, created_at, files, has_dependents, digest, is_final))
 
 
 def _origin(run_id: str, path: str) -> str:
