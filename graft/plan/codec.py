@@ -126,7 +126,7 @@ def encode_for_client(plan: Plan) -> bytes:
     document = _plan_document(plan)
     document.pop(VALIDATORS_MARKER, None)
     document.pop(SHARED_POOLS_MARKER, None)
-    optional = {key: document.pop(key) for key in _OPTIONAL_FOR_CLIENTS if key in document}
+    optional: dict[str, Any] = {key: document.pop(key) for key in _OPTIONAL_FOR_CLIENTS if key in document}
     if any(isinstance(node.action, PeerAction) for node in plan.root.nodes):
         optional["full_plan"] = document
         document = _plan_document(_with_placeholders(plan))
