@@ -28,8 +28,6 @@ import click
 import graft
 from graft import errors
 from graft.api import exit_codes as exits
-from graft.app.analysis.causes import CAUSE_CODES as CAUSES
-from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli import app, overview
 from graft.config import LEAVES
 from graft.config.aliases import ALIASES
@@ -58,6 +56,8 @@ from graft.sim.raft import invariants, oracles
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
+from graft.use_cases.analysis.causes import CAUSE_CODES as CAUSES
+from graft.use_cases.analysis.time_spent import ACTIVITIES
 from graft.web.routing import PUBLIC, all_routes
 from graft.worker import WorkerSettings
 from graft.worker.failures import DETAIL_CHARS

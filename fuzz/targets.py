@@ -21,7 +21,6 @@ from fuzz.programs import generate_program
 from fuzz.requests import send
 from graft.api.plans import decode_untrusted_plan
 from graft.api.wire import pack, unpack
-from graft.app.flows.python_flows import inspection
 from graft.config.syntax import ConfigSyntaxError, parse
 from graft.engine.commands import decode_command, encode_command
 from graft.engine.graph import plan_graph
@@ -33,6 +32,7 @@ from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_patter
 from graft.plan.types import assignable, parse_type, problems, render_type
 from graft.storage.segment_log import SALT_BYTES, find_frame, is_intact, read_frame
 from graft.transport import peers
+from graft.use_cases.flows.python_flows import inspection
 from graft.worker.inputs import trees_of
 from graft_dsl import compile_documents, compile_file, compile_text, format_text, render_graph, to_toml
 from graft_dsl import render as render_diagnostics

@@ -21,12 +21,12 @@ class GraftRuntime(Runtime[Task[..., Any], FlowFunction, FlowFile, Planned[Any]]
         return graft.run(flow, params)
 
     def validators_of(self, flow: FlowFunction) -> object:
-        from graft.app.flows.validated_params import validators_of
+        from graft.use_cases.flows.validated_params import validators_of
 
         return validators_of(flow)
 
     def display(self, flow: FlowFunction) -> dict[str, str]:
-        from graft.app.flows.flow_objects import display_data
+        from graft.use_cases.flows.flow_objects import display_data
 
         return display_data(flow)
 

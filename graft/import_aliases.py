@@ -22,7 +22,7 @@ MOVED = {
     "graft.discovery": "graft.member.discovery",
     "graft.environments": "graft.usercode.environments",
     "graft.raft_driver": "graft.raft.driver",
-    "graft.sdk.daemon": "graft.app.daemon",
+    "graft.sdk.daemon": "graft.use_cases.daemon",
     "graft.sdk.library": "graft.sdk",
     "graft.server": "graft.member.server",
     "graft.targets": "graft.usercode",

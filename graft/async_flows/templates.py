@@ -18,7 +18,6 @@ from typing import Any, Final, Protocol
 from attrs import define, evolve
 from msgspec.structs import replace
 
-from graft.app.flows.python_flows import build_in_process, inspection, python_target
 from graft.async_flows.computed_durations import with_expired_timeouts, with_valid_durations
 from graft.async_flows.interaction import receive
 from graft.async_flows.replay.divergence import InvalidOptions
@@ -32,6 +31,7 @@ from graft.plan.calls import FORM_LABEL, REQUEST_PREFIX
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.plan.types import render_type
+from graft.use_cases.flows.python_flows import build_in_process, inspection, python_target
 from graft.usercode.annotations import form_tree, type_tree
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named

@@ -6,9 +6,9 @@ from importlib import import_module
 
 import click
 
-from graft.app.analysis.suggestions import closest
 from graft.cli.overview import COMMANDS, PURPOSE, SECTIONS, VERSION, overview
 from graft.errors import UsageError
+from graft.use_cases.analysis.suggestions import closest
 
 PACKAGES = ("execution", "inspection", "authoring", "cluster", "setup")
 """The subpackage of `graft.cli.commands` for each of `SECTIONS`."""

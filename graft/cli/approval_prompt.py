@@ -17,14 +17,14 @@ import trio
 
 from graft import formatting
 from graft.api.operations import Approve, Reject
-from graft.app.analysis.outline import node_at, run_nodes
-from graft.app.interrupts import Interrupts
 from graft.cli.render.terminal import Paint, is_terminal, note
 from graft.engine.driver.state.reasons import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
 from graft.safe_text import plain_text
+from graft.use_cases.analysis.outline import node_at, run_nodes
+from graft.use_cases.interrupts import Interrupts
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

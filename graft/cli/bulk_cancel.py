@@ -13,8 +13,13 @@ from graft.api import exit_codes
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunQuery
 from graft.api.timestamps import iso
-from graft.app.analysis.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
-from graft.app.bulk_cancellation import (
+from graft.cli.read_session import read_or_stale
+from graft.cli.render.table import print_table
+from graft.cli.render.terminal import flush, is_terminal, note, out, out_json
+from graft.cli.session import run_with_service
+from graft.formatting import counted, join_names, timestamp
+from graft.use_cases.analysis.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
+from graft.use_cases.bulk_cancellation import (
     CANCELLED,
     REFUSED,
     SKIPPED,
@@ -23,13 +28,8 @@ from graft.app.bulk_cancellation import (
     RunSelection,
     select_runs,
 )
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.cli.read_session import read_or_stale
-from graft.cli.render.table import print_table
-from graft.cli.render.terminal import flush, is_terminal, note, out, out_json
-from graft.cli.session import run_with_service
-from graft.formatting import counted, join_names, timestamp
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 
 INTERRUPTED_NOTE: Final = "repeat the command to cancel the remaining runs"
 

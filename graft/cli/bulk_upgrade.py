@@ -11,14 +11,22 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from graft.api import exit_codes
-from graft.app.bulk_upgrades import FINISHED, REFUSED, UNCHANGED, UPGRADED, BulkUpgrade, UpgradeResult, UpgradeTarget
-from graft.app.flows.deployments import flow_directory
-from graft.app.flows.validated_params import plan_for_cluster
-from graft.app.live_checks import unfinished_app_runs, unfinished_runs
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.formatting import counted
 from graft.plan.apps import split_app_base
 from graft.safe_text import plain_text
+from graft.use_cases.bulk_upgrades import (
+    FINISHED,
+    REFUSED,
+    UNCHANGED,
+    UPGRADED,
+    BulkUpgrade,
+    UpgradeResult,
+    UpgradeTarget,
+)
+from graft.use_cases.flows.deployments import flow_directory
+from graft.use_cases.flows.validated_params import plan_for_cluster
+from graft.use_cases.live_checks import unfinished_app_runs, unfinished_runs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -14,7 +14,6 @@ import trio
 from graft.api import exit_codes
 from graft.api.json_records import event_record, exit_code, log_record, walk_steps
 from graft.api.operations import Cancel
-from graft.app.interrupts import Interrupts
 from graft.cli.options.verbosity import ALL, Verbosity
 from graft.cli.other_runs import OtherRuns
 from graft.cli.render import styles
@@ -37,6 +36,7 @@ from graft.errors import GraftError, RunConflict
 from graft.plan.placement import external_executors
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, MANUAL, OUTAGE_PREFIX
+from graft.use_cases.interrupts import Interrupts
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

@@ -11,12 +11,6 @@ from typing import TYPE_CHECKING
 from graft.api import exit_codes
 from graft.api.json_records import exit_code, result_record, walk_steps
 from graft.api.protocol import Service
-from graft.app.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
-from graft.app.cooperation.related_runs import RelatedRuns, describe_unfinished, resume_interrupted, resume_related
-from graft.app.data_directory import require_data_directory
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.runs import generation_started_at, last_event, last_resumed_at
 from graft.cli.approval_prompt import can_prompt, prompt_for_approvals, reserve_terminal
 from graft.cli.follow import DEFAULT, detached_text, follow
 from graft.cli.options.verbosity import Verbosity
@@ -29,6 +23,17 @@ from graft.errors import GraftError, NoQuorum, Unreachable
 from graft.formatting import counted, join_names
 from graft.plan.placement import external_executors
 from graft.statuses import APPROVAL
+from graft.use_cases.connection import Body, run_in_loop, wait_for_remote_hooks, with_detached, with_service
+from graft.use_cases.cooperation.related_runs import (
+    RelatedRuns,
+    describe_unfinished,
+    resume_interrupted,
+    resume_related,
+)
+from graft.use_cases.data_directory import require_data_directory
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.runs import generation_started_at, last_event, last_resumed_at
 from graft.worker.debugging.terminal import terminal_variables
 
 if TYPE_CHECKING:

@@ -12,7 +12,6 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
 from graft.guest.presence import Presence
 from graft.guest.releases import default_release, source_digest
@@ -21,6 +20,7 @@ from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
+from graft.use_cases.location import Location, LocationArguments
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.app_flows import AppFlowDecorator
 
@@ -116,7 +116,7 @@ class App:
         return AppFlowDecorator(self._add_flow, self._flow_defaults)
 
     def _add_flow(self, flow: FlowFunction) -> None:
-        from graft.app.flows.flow_objects import base_of
+        from graft.use_cases.flows.flow_objects import base_of
 
         options = flow.options()
         name = str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))

@@ -9,16 +9,16 @@ from pathlib import Path
 
 from graft.api import exit_codes
 from graft.api.protocol import Service
-from graft.app.connection import with_detached
-from graft.app.data_directory import is_served
-from graft.app.location import Location
-from graft.app.succession import replace_older_daemon
 from graft.client import Client
 from graft.errors import UsageError
 from graft.member.embedded.socket import short_path
 from graft.sdk.calls import call
 from graft.sdk.waiters import EVENT_LOOP
 from graft.storage import LOCK, held_by, read_lock_owner
+from graft.use_cases.connection import with_detached
+from graft.use_cases.data_directory import is_served
+from graft.use_cases.location import Location
+from graft.use_cases.succession import replace_older_daemon
 from graft.version import __version__
 from graft.worker.hosts import app_wire
 

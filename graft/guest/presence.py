@@ -18,8 +18,6 @@ from weakref import WeakSet
 
 from attrs import evolve
 
-from graft.app.current_namespace import current_namespace
-from graft.app.location import Location
 from graft.errors import UsageError
 from graft.guest.worker_thread import Declarations, Loop, WorkerThread, current_loop
 from graft.namespaces import validate_namespace
@@ -28,6 +26,8 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import post
 from graft.sdk.processes import engines
 from graft.sdk.waiters import BLOCKING, Waiter
+from graft.use_cases.current_namespace import current_namespace
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.guest.children.parent import ParentLink

@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
-from graft.app.flows.values import download_blob
-from graft.app.live_checks import check_runs, unfinished_app_runs
 from graft.engine.records import NONE
 from graft.expressions import ProgramCache
 from graft.guest.targets import Targets
@@ -32,6 +30,8 @@ from graft.plan.codec import decode_node
 from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
 from graft.service.replay_checks import judge_trials
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.flows.values import download_blob
+from graft.use_cases.live_checks import check_runs, unfinished_app_runs
 from graft.usercode import TargetProblem
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.page_requests import follow_pages

@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 import trio
 from attrs import evolve
 
-from graft.app.location import Location, LocationArguments
 from graft.errors import GraftError, UsageError
 from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
+from graft.use_cases.location import Location, LocationArguments
 
 if TYPE_CHECKING:
     from graft.guest.attachment import Attachment, ReleaseOffer

@@ -16,12 +16,12 @@ from attrs import frozen
 
 from graft.api.starts import Message
 from graft.api.validation import validate_alias
-from graft.app.current_namespace import current_namespace
-from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import InvalidParams, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.calls import signal_text
 from graft.plan.peers import ALIAS_PREFIX
+from graft.use_cases.current_namespace import current_namespace
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 from graft_dsl.python.recording import in_async_flow, recording

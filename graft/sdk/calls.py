@@ -12,11 +12,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from graft.app.location import Location
 from graft.errors import GraftError, UsageError
 from graft.sdk.processes import EngineProcess, engines, notify
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import BLOCKING, Mailbox, Waiter, complete
+from graft.use_cases.location import Location
 
 MAX_ENGINES: Final = 3  # that may exit during one call
 

@@ -11,11 +11,11 @@ import sys
 import tempfile
 from typing import Any
 
-from graft.app.flows.app_flows import AppFlow
-from graft.app.flows.loading import compile_flow
 from graft.errors import GraftError
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.messages import encode
+from graft.use_cases.flows.app_flows import AppFlow
+from graft.use_cases.flows.loading import compile_flow
 from graft.usercode.source_tracking import is_project_code
 
 

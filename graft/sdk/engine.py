@@ -19,16 +19,16 @@ import trio
 
 from graft.api import exit_codes
 from graft.api.protocol import Service
-from graft.app.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
-from graft.app.installation import has_installation_changed
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
 from graft.errors import GraftError, Unreachable
 from graft.ids import HOOK_MARK
 from graft.namespaces import stored_name
 from graft.platform.wall_clock import SWITCH_SECONDS
 from graft.sdk.messages import DETACHED, NOTICE, READ_BYTES, RETIRE, ReplyKind, encode, pop_message
 from graft.sdk.session import Reply, Session
+from graft.use_cases.connection import HOOK_SECONDS, OwnerService, run_in_loop, with_service
+from graft.use_cases.installation import has_installation_changed
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 from graft.worker.hosts.__main__ import take_channel
 
 IDLE_SECONDS: Final = 300.0  # without calls, unfinished runs or resumed flows, before the process exits

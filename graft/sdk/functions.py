@@ -13,9 +13,6 @@ from attrs import evolve
 
 from graft.api.starts import Message, new_run_id
 from graft.api.validation import validate_run_id
-from graft.app.data_directory import LAST
-from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor
-from graft.app.location import Location, LocationArguments
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
@@ -42,6 +39,9 @@ from graft.sdk.processes import engines
 from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated
 from graft.sdk.waiters import BLOCKING, EVENT_LOOP, Waiter, complete
 from graft.sim.active import simulations
+from graft.use_cases.data_directory import LAST
+from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor
+from graft.use_cases.location import Location, LocationArguments
 from graft.worker.python.current_step import calling_run
 
 if TYPE_CHECKING:
@@ -433,7 +433,7 @@ async def _load(
     location = locate(flow, given)
     check_not_simulated(location)
     if isinstance(flow, str) and (location.is_remote or os.path.isdir(location.data) or calling_run()):  # noqa: ASYNC240
-        from graft.app.flows.loading import is_deployed_name
+        from graft.use_cases.flows.loading import is_deployed_name
 
         if is_deployed_name(flow):
             if not is_awaited:

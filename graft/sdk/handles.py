@@ -15,7 +15,6 @@ from uuid import UUID
 
 from graft.api import operations
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
-from graft.app.flows.values import payload_store
 from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
@@ -28,6 +27,7 @@ from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
 from graft.sdk.results import ResultType, import_result_module, restore_exception
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
+from graft.use_cases.flows.values import payload_store
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import Decoder
 from graft.values.defaults import changed_fields
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
-    from graft.app.location import Location
     from graft.sdk.exceptions import RunFailed
     from graft.sdk.loading import LoadedFlow
+    from graft.use_cases.location import Location
 
     # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
     R = typing_extensions.TypeVar("R", covariant=True, default=Any)

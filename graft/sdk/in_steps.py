@@ -14,7 +14,6 @@ import os
 
 from attrs import evolve
 
-from graft.app.location import Location, LocationArguments
 from graft.errors import Denied, StorageError, UnknownRun, UsageError
 from graft.namespaces import namespace_of, unqualified
 from graft.sdk.apps import apps_at, entered_apps, in_namespace, search_locations
@@ -22,6 +21,7 @@ from graft.sdk.arguments import resolve_location
 from graft.sdk.calls import call
 from graft.sdk.simulations import check_not_simulated
 from graft.sdk.waiters import Waiter
+from graft.use_cases.location import Location, LocationArguments
 from graft.worker.python.current_step import StepRun, calling_run
 
 _HINT = (

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, frozen
 
-from graft.app.flows.validated_params import param_types
 from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
 from graft.sdk.messages import Program, pop_message
 from graft.sdk.processes import child_command, host_state, notify
 from graft.sdk.results import ResultType
+from graft.use_cases.flows.validated_params import param_types
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:
-    from graft.app.flows.app_flows import AppFlow
-    from graft.app.location import LocationArguments
+    from graft.use_cases.flows.app_flows import AppFlow
+    from graft.use_cases.location import LocationArguments
     from graft_dsl import Compiled
 
 Flow = FlowFunction | FlowFile | str | os.PathLike[str]
@@ -77,7 +77,7 @@ def load_flow(flow: object) -> LoadedFlow:
 
 def compile_app_flow(flow: FlowFunction) -> Compiled:
     """Compile a flow for its app to register, and report its warnings. Raises InvalidFlow."""
-    from graft.app.flows.flow_objects import compile_object
+    from graft.use_cases.flows.flow_objects import compile_object
 
     load_flow(flow)
     return compile_object(flow)
@@ -94,7 +94,7 @@ class _CachedObject:
         self._cached: LoadedFlow | None = None
 
     def load(self) -> LoadedFlow:
-        from graft.app.flows.flow_objects import compile_object
+        from graft.use_cases.flows.flow_objects import compile_object
 
         compiled, loaded = compile_object(self._function), self._cached
         if loaded is None or loaded.program.plan is not compiled.plan:

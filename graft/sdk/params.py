@@ -15,8 +15,6 @@ from typing import Any
 import msgspec
 from attrs import frozen
 
-from graft.app.flows.validated_params import check_param, invalid_params, malformed_params
-from graft.app.flows.values import exact_param, payload_store
 from graft.errors import InvalidParams
 from graft.expressions.dataflow import PlanDataflow
 from graft.plan import Param
@@ -29,6 +27,8 @@ from graft.plan.validators import validated_params
 from graft.sdk.messages import Program, create_transfer_directory
 from graft.sdk.waiters import is_small_json
 from graft.storage.blobs.payloads import BlobPayloads
+from graft.use_cases.flows.validated_params import check_param, invalid_params, malformed_params
+from graft.use_cases.flows.values import exact_param, payload_store
 from graft.usercode.by_value.origins import is_importable
 from graft.usercode.losses import find_losses
 from graft.usercode.param_validators import ParamValidator, is_same

@@ -22,8 +22,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from graft.app.location import Location
 from graft.sdk.messages import CALL, DETACHED, NOTICE, READ_BYTES, RETIRE, encode, pop_message
+from graft.use_cases.location import Location
 from graft.worker.debugging.terminal import terminal_variables
 
 MAX_WARM: Final = 3  # engines that stay alive without work

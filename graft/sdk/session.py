@@ -27,15 +27,6 @@ from graft.api.run_query import RunQuery
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, END_CURSOR, EventView, InboxItem, RunOutcome, RunSummary, RunView
 from graft.api.spilled_values import reported_params
 from graft.api.starts import Message, Start, with_queueing
-from graft.app.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
-from graft.app.data_directory import find_step
-from graft.app.flows.bundles import prepare_base
-from graft.app.flows.deployments import check_path_params
-from graft.app.flows.executors import check_same_executor
-from graft.app.flows.validated_params import OLD_CLUSTER, predates_validators
-from graft.app.flows.values import download_payloads, earlier_params, load_params
-from graft.app.location import Location
-from graft.app.working_directory import directory_warnings
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.expressions.dataflow import may_return_pickles
 from graft.formatting import join_names
@@ -54,6 +45,15 @@ from graft.sdk.exceptions import RunBlocked, failure_of
 from graft.sdk.messages import AliasStart, Failure, Outputs, Program, ReplyKind, create_transfer_directory
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
+from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.flows.bundles import prepare_base
+from graft.use_cases.flows.deployments import check_path_params
+from graft.use_cases.flows.executors import check_same_executor
+from graft.use_cases.flows.validated_params import OLD_CLUSTER, predates_validators
+from graft.use_cases.flows.values import download_payloads, earlier_params, load_params
+from graft.use_cases.location import Location
+from graft.use_cases.working_directory import directory_warnings
 from graft_dsl import Compiled
 
 T = TypeVar("T")
@@ -83,7 +83,7 @@ def _find_approval(view: RunView, name: str) -> str:
 
 
 def _changed_tasks(run: RunView, program: Program) -> list[str] | None:
-    from graft.app.flows.flow_objects import changed_tasks
+    from graft.use_cases.flows.flow_objects import changed_tasks
 
     plan = with_executor(program.plan, run.plan.executor)
     return changed_tasks(run.plan, align_plan(run.plan, plan) if run.upgrades else align_validators(run.plan, plan))
@@ -409,7 +409,7 @@ class Session:
             await self._notify_once(reply, f"warning: {text}")
 
     async def _warn_about_schedules(self, reply: Reply, program: Program) -> None:
-        from graft.app.schedules import unfired_schedules_warning
+        from graft.use_cases.schedules import unfired_schedules_warning
 
         if (name := program.plan.name) not in self._checked_schedules:
             self._checked_schedules.add(name)
@@ -527,7 +527,7 @@ class Session:
         self, reply: Reply, view: RunView, path: str | None, program: Program | None, force: bool
     ) -> None:
         """Retry with the current code of `program`. A rerun from `path` keeps the run's code if it has to."""
-        from graft.app.changed_flows import describe_python_changes
+        from graft.use_cases.changed_flows import describe_python_changes
 
         if program is not None and (view.status in BAD or (not path and view.status != "succeeded")):
             program = evolve(program, plan=with_executor(program.plan, view.plan.executor))

@@ -13,11 +13,11 @@ from contextvars import Context
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from graft.app.location import Location, LocationArguments
 from graft.errors import UsageError
 from graft.plan.queueing import Queueing
 from graft.sdk.arguments import RunName
 from graft.sim.active import simulations
+from graft.use_cases.location import Location, LocationArguments
 from graft_dsl.python.steps import FlowFunction
 
 _OPERATION: Final = "makes a call that would reach real runs"

@@ -16,9 +16,6 @@ from typing import TYPE_CHECKING, Any
 import graft.testing.inherited  # noqa: F401 - under pytest, this copies the environment before `conftest.py` runs
 
 if TYPE_CHECKING:
-    from graft.app.simulation.other_flows import OtherRun
-    from graft.app.simulation.played_runs import StepCall
-    from graft.app.simulation.scripted_answers import Approval, Request, Signal
     from graft.sim.flow.cooperation.interaction import Reply
     from graft.sim.flow.models import Declined, StepEffect
     from graft.sim.flow.runs import RunReport
@@ -29,20 +26,23 @@ if TYPE_CHECKING:
     from graft.testing.plans import FaultPlan, fault_plans
     from graft.testing.simulation import simulate
     from graft.testing.transport_contract import TransportContract
+    from graft.use_cases.simulation.other_flows import OtherRun
+    from graft.use_cases.simulation.played_runs import StepCall
+    from graft.use_cases.simulation.scripted_answers import Approval, Request, Signal
 
 _MODULES = {
-    "Approval": "graft.app.simulation.scripted_answers",
+    "Approval": "graft.use_cases.simulation.scripted_answers",
     "Declined": "graft.sim.flow.models",
     "ExecutorContract": "graft.testing.executor_contract",
     "FaultPlan": "graft.testing.plans",
     "FlowResult": "graft.sim.flow.world",
-    "OtherRun": "graft.app.simulation.other_flows",
+    "OtherRun": "graft.use_cases.simulation.other_flows",
     "PlayedRun": "graft.testing.mock_runs",
     "Reply": "graft.sim.flow.cooperation.interaction",
-    "Request": "graft.app.simulation.scripted_answers",
+    "Request": "graft.use_cases.simulation.scripted_answers",
     "RunReport": "graft.sim.flow.runs",
-    "Signal": "graft.app.simulation.scripted_answers",
-    "StepCall": "graft.app.simulation.played_runs",
+    "Signal": "graft.use_cases.simulation.scripted_answers",
+    "StepCall": "graft.use_cases.simulation.played_runs",
     "StepEffect": "graft.sim.flow.models",
     "TransportContract": "graft.testing.transport_contract",
     "fault_plans": "graft.testing.plans",

@@ -24,13 +24,13 @@ from typing import Any, Final, TypeVar
 
 from attrs import frozen
 
-from graft.app.simulation.driver import fixed_hash_seed
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
 from graft.platform import LINUX
 from graft.platform.process_tree import signal_on_parent_death
 from graft.platform.processes import signal_name
 from graft.sim.full.imports import confined_imports
+from graft.use_cases.simulation.driver import fixed_hash_seed
 
 T = TypeVar("T")
 

@@ -8,9 +8,16 @@ from typing import Any, NamedTuple
 
 from attrs import Factory, evolve, field, frozen
 
-from graft.app.simulation.mocked_flows import CallingLine, NamedFlow
-from graft.app.simulation.other_flows import OtherRun
-from graft.app.simulation.played_runs import (
+from graft.errors import GraftError, UsageError
+from graft.sim.flow.cases import CaseResult
+from graft.sim.flow.cooperation.interaction import Reply
+from graft.sim.flow.invariants import StepMeasures
+from graft.sim.flow.runs import SimulatedRun
+from graft.statuses import PARKED
+from graft.testing.inherited import INHERITED_ENVIRONMENT
+from graft.use_cases.simulation.mocked_flows import CallingLine, NamedFlow
+from graft.use_cases.simulation.other_flows import OtherRun
+from graft.use_cases.simulation.played_runs import (
     Mocks,
     PlayedWorld,
     PlayOptions,
@@ -19,14 +26,15 @@ from graft.app.simulation.played_runs import (
     play_flow,
     restore_result,
 )
-from graft.app.simulation.scripted_answers import Approval, Duration, Request, RunName, Signal, describe_name, is_named
-from graft.errors import GraftError, UsageError
-from graft.sim.flow.cases import CaseResult
-from graft.sim.flow.cooperation.interaction import Reply
-from graft.sim.flow.invariants import StepMeasures
-from graft.sim.flow.runs import SimulatedRun
-from graft.statuses import PARKED
-from graft.testing.inherited import INHERITED_ENVIRONMENT
+from graft.use_cases.simulation.scripted_answers import (
+    Approval,
+    Duration,
+    Request,
+    RunName,
+    Signal,
+    describe_name,
+    is_named,
+)
 
 
 class _Source(NamedTuple):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from graft.app.analysis.plan_diff import plan_lines
-from graft.app.flows.loading import compile_flow
-from graft.app.simulation.isolation import call_isolated, services_to_hide
-from graft.app.simulation.mocked_flows import NamedFlow
 from graft.plan.validators import without_validators
+from graft.use_cases.analysis.plan_diff import plan_lines
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.simulation.isolation import call_isolated, services_to_hide
+from graft.use_cases.simulation.mocked_flows import NamedFlow
 
 
 def plan_text(flow: NamedFlow) -> str:

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 
-from graft.app.simulation.declarations import declared_services
-from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.errors import UsageError
 from graft.sim.flow.exploration import fault_points, named_trial
 from graft.sim.flow.faults import RunProfile
@@ -18,6 +16,8 @@ from graft.sim.flow.world import FlowResult
 from graft.sim.tiers import CORE
 from graft.testing.notices import report_notice
 from graft.testing.simulation import TestedFlow
+from graft.use_cases.simulation.declarations import declared_services
+from graft.use_cases.simulation.isolation import call_isolated, services_to_hide
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy

@@ -66,7 +66,7 @@ class FlowTestFile(pytest.File):
         from graft.platform.windows import importing_posix_code
 
         with importing_posix_code():
-            from graft.app.simulation.flow_tests import read_cases, run_flow_case
+            from graft.use_cases.simulation.flow_tests import read_cases, run_flow_case
 
         try:
             cases = read_cases(self.path, allow_outside=True)

@@ -15,13 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import define, evolve, field, frozen
 
-from graft.app.flows.loading import compile_flow
-from graft.app.simulation.advice import advise, explain_errors, explain_finding
-from graft.app.simulation.declarations import check_services, declared_services
-from graft.app.simulation.isolation import isolated, services_to_hide
-from graft.app.simulation.mocked_flows import NamedFlow
-from graft.app.simulation.other_flows import with_other_flows
-from graft.app.simulation.recorded_mocks import apply_mocks, load_mocks
 from graft.errors import UsageError
 from graft.sim.flow.counterexamples import format_counterexample, replay_command
 from graft.sim.flow.exploration import explore
@@ -34,9 +27,16 @@ from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
 from graft.testing.monkeypatches import Monkeypatches
 from graft.testing.notices import report_notice
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.simulation.advice import advise, explain_errors, explain_finding
+from graft.use_cases.simulation.declarations import check_services, declared_services
+from graft.use_cases.simulation.isolation import isolated, services_to_hide
+from graft.use_cases.simulation.mocked_flows import NamedFlow
+from graft.use_cases.simulation.other_flows import with_other_flows
+from graft.use_cases.simulation.recorded_mocks import apply_mocks, load_mocks
 
 if TYPE_CHECKING:
-    from graft.app.simulation.advice import FlowDecl
+    from graft.use_cases.simulation.advice import FlowDecl
 
 
 @frozen(eq=False)

@@ -8,10 +8,10 @@ from typing import Final
 
 from attrs import frozen
 
-from graft.app.connection import Notify
-from graft.app.data_directory import require_data_directory
-from graft.app.location import Location
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.use_cases.connection import Notify
+from graft.use_cases.data_directory import require_data_directory
+from graft.use_cases.location import Location
 from graft.web.auth.local import LocalAccess
 from graft.web.backend import Backend
 from graft.web.backends.connected import ConnectedBackend

@@ -19,9 +19,9 @@ import trio
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView
-from graft.app.analysis.deployment_changes import read_file
-from graft.app.analysis.upgrade_files import StaleSteps
-from graft.app.retries import FindStale, VersionFiles
+from graft.use_cases.analysis.deployment_changes import read_file
+from graft.use_cases.analysis.upgrade_files import StaleSteps
+from graft.use_cases.retries import FindStale, VersionFiles
 
 T = TypeVar("T")
 

@@ -13,11 +13,11 @@ import trio
 from graft.api.json_records import walk_steps
 from graft.api.starts import Start
 from graft.api.validation import validate_values
-from graft.app.flows.python_flows import inspection
 from graft.engine import invariants
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.statuses import FINAL
+from graft.use_cases.flows.python_flows import inspection
 from graft.values import Decoder
 from graft.worker.kinds import async_flows
 from graft_dsl.compiler import compile_documents

@@ -5,11 +5,11 @@ import pytest
 import graft
 from graft import flow, signal
 from graft.api.run_query import RunQuery
-from graft.app import bulk_cancellation
-from graft.app.analysis.run_filter import parse_filter
-from graft.app.bulk_cancellation import BulkCancellation, select_runs
 from graft.errors import Unreachable
 from graft.service.local import LocalService
+from graft.use_cases import bulk_cancellation
+from graft.use_cases.analysis.run_filter import parse_filter
+from graft.use_cases.bulk_cancellation import BulkCancellation, select_runs
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.support.waiting import until
 

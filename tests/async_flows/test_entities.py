@@ -11,7 +11,6 @@ import graft
 from graft import Param, flow, signal
 from graft.api.starts import Message, Start
 from graft.api.validation import validate_params
-from graft.app.flows.python_flows import inspection
 from graft.engine.commands import SetQuota
 from graft.engine.driver.successors import Successors
 from graft.engine.operations import handover
@@ -19,6 +18,7 @@ from graft.errors import ErrorCode, RunConflict
 from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.testing import play
+from graft.use_cases.flows.python_flows import inspection
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401

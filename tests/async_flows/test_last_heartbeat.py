@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from graft import Param, Retry, flow, task
-from graft.app.flows.python_flows import inspection
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.testing import play
+from graft.use_cases.flows.python_flows import inspection
 from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.logs.store import StepLog
 from graft_dsl.compiler import compile_documents

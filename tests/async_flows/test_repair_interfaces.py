@@ -10,7 +10,6 @@ import pytest
 import graft as library
 from graft.api.operations import Request, Resolve
 from graft.api.starts import Start
-from graft.app.flows.loading import compile_flow
 from graft.cli.commands.execution.pause import unpause_reviewed
 from graft.client import Client
 from graft.engine.commands import ChooseKeys, ForceFailover
@@ -18,6 +17,7 @@ from graft.errors import RunConflict
 from graft.member.server import restore as restoring
 from graft.raft.driver.bootstrap import version_at
 from graft.storage import open_reader
+from graft.use_cases.flows.loading import compile_flow
 from tests.cli import conftest as cli
 from tests.support.servers import open_services
 from tests.support.web_api import open_api

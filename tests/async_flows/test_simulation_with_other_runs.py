@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.simulation.flow_tests import read_cases, run_flow_case
 from graft.sim.in_process import hash_seeds
 from graft.testing import simulate
 from graft.testing.simulation import TestedFlow
+from graft.use_cases.simulation.flow_tests import read_cases, run_flow_case
 
 SOURCE = Path(__file__).with_name("cooperating_flows.py")
 MEMBER_FAULTS = ["crash", "outage", "partition"]

@@ -8,11 +8,11 @@ from attrs import evolve
 
 from graft.api.operations import DRY_RUN, DRY_RUN_PASSED
 from graft.api.starts import Start
-from graft.app.flows.loading import compile_flow
-from graft.app.flows.pinning import pin_next_to_flow
 from graft.engine.driver import activations, trials
 from graft.errors import Denied, Rejected, RunConflict
 from graft.plan.calls import decode_activation
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.flows.pinning import pin_next_to_flow
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 from tests.async_flows.sites import local, site, steady_clock  # noqa: F401

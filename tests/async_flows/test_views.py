@@ -16,13 +16,13 @@ from graft.api.operations import Retry
 from graft.api.runs import CallView, RunView, StepView, Template
 from graft.api.starts import Start
 from graft.api.wire import pack, unpack
-from graft.app.analysis.inspection.nurseries import nest
-from graft.app.flows.loading import compile_flow
 from graft.client import Client
 from graft.errors import UnknownRun
 from graft.member.server.monitoring import flow_metrics as metrics
 from graft.member.server.monitoring.spans import run_spans
 from graft.observability.instruments import Registry
+from graft.use_cases.analysis.inspection.nurseries import nest
+from graft.use_cases.flows.loading import compile_flow
 from tests.cli import conftest as cli
 from tests.support.servers import open_services
 from tests.support.web_api import open_api

@@ -15,8 +15,8 @@ import trio
 
 import graft
 from graft import flow, signal, task
-from graft.app.flows.loading import compile_flow
 from graft.client import Client
+from graft.use_cases.flows.loading import compile_flow
 from tests.member.server.harness import Field
 from tests.sdk.test_notebooks import cell  # noqa: F401
 from tests.support.forking import graft_command
@@ -376,7 +376,7 @@ async def in_a_test():
 
 def test_a_flow_of_a_test_module_travels_by_value(sh, monkeypatch):
     monkeypatch.chdir(sh.home)
-    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: sh.home)
+    monkeypatch.setattr("graft.use_cases.flows.flow_objects.base_of", lambda _: sh.home)
     try:
         run = graft.start(in_a_test)
         run.signal("amount", 3)

@@ -13,8 +13,6 @@ import pytest
 from graft.api.bundles import decode_manifest
 from graft.api.runs import RunView
 from graft.api.wire import unpack
-from graft.app.cluster import dev_cluster
-from graft.app.simulation.workloads import read_workload
 from graft.engine.commands import decode_command
 from graft.errors import DiscoveryError, StoreCorrupt, UsageError
 from graft.lsp.frames import FrameDecoder
@@ -27,6 +25,8 @@ from graft.service.maintenance.backup_format import MAGIC
 from graft.storage.directory import Layout, read_format
 from graft.storage.lock import read_lock_owner
 from graft.transport.proto import records_pb2
+from graft.use_cases.cluster import dev_cluster
+from graft.use_cases.simulation.workloads import read_workload
 
 JSON = b"[" * 30_000
 MSGPACK = b"\x91" * 30_000

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from graft import flow, shell, task
-from graft.app.flows.python_flows import inspection
 from graft.expressions import compile_tree
 from graft.lsp.server import LanguageServer
+from graft.use_cases.flows.python_flows import inspection
 from graft_dsl import compile_documents
 from graft_dsl.expressions import parse_expression
 from graft_dsl.python.documents import write_documents

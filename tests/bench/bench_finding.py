@@ -20,13 +20,13 @@ import trio
 
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.app.analysis.run_filter import parse_filter, time_range_filter
 from graft.engine.records import BY_TABLE, NONE, PARAMS, RUN_TABLES, decode_record, encode_record, id_key, run_key
 from graft.interfaces import Change, WriteBatch
 from graft.member.embedded.engine import open_embedded
 from graft.service.maintenance.indexer import Indexer
 from graft.service.queries.history import open_history
 from graft.storage import DiskStore, compact, open_store
+from graft.use_cases.analysis.run_filter import parse_filter, time_range_filter
 from graft_dsl import compile_text
 from tests.support.waiting import until
 

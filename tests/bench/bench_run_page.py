@@ -16,7 +16,7 @@ import httpx2
 import trio
 
 from graft.api.runs import END_CURSOR
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.bench.members import cpu_seconds
 from tests.support.waiting import pause

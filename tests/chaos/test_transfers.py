@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft.values import Decoder
 from tests.async_flows import bank
 from tests.chaos.fleet import open_fleet

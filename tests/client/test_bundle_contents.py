@@ -11,9 +11,9 @@ import pytest
 from graft.api import bundle_contents
 from graft.api.bundle_contents import BundleContents, collect_files
 from graft.api.bundles import reads_files
-from graft.app.flows.bundles import describe_skipped
 from graft.errors import UsageError
 from graft.plan import Plan
+from graft.use_cases.flows.bundles import describe_skipped
 from graft.usercode.import_path import IMPORT_PATH_FILE
 from graft_dsl import compile_file, compile_text
 

@@ -9,8 +9,8 @@ import trio
 
 import graft
 from graft import __version__
-from graft.app.stored_runs import query_workers
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.use_cases.stored_runs import query_workers
 from tests.compatibility.app_runs import EFFECTS, OUTCOMES, Shop
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.releases import FIXTURES, PREVIOUS, extract, open_mixed_fleet

@@ -109,7 +109,7 @@ def test_a_released_path_works_as_the_first_import(names):
 @pytest.mark.release
 @pytest.mark.parametrize(
     ("released", "current"),
-    [("graft.environments", "graft.usercode.environments"), ("graft.sdk.daemon", "graft.app.daemon")],
+    [("graft.environments", "graft.usercode.environments"), ("graft.sdk.daemon", "graft.use_cases.daemon")],
 )
 def test_a_released_module_runs_as_a_program(released, current, tmp_path):
     """Without input each one fails, but in its own code."""

@@ -13,8 +13,6 @@ from graft.api.deployed_flows import package_flow
 from graft.api.inspection import AssessmentQuery, EventQuery, ItemQuery, LogQuery, OutlineQuery, SampleQuery
 from graft.api.run_query import RunQuery
 from graft.api.starts import Message
-from graft.app.flows.loading import compile_flow
-from graft.app.stored_runs import StoredRuns
 from graft.client import Client, Start
 from graft.engine.commands import AppendAudit
 from graft.errors import AbsentValue, InvalidParams, RunConflict, UnknownFlow, UnknownRun, UsageError
@@ -23,6 +21,8 @@ from graft.platform.system import user_name
 from graft.service.local import LocalService
 from graft.service.queries.history import open_history
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.stored_runs import StoredRuns
 from graft_dsl import compile_text
 from tests.support.servers import open_engine
 from tests.support.waiting import until

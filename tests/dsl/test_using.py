@@ -157,7 +157,7 @@ def test_outside_a_flow_the_function_is_called():
 @pytest.mark.slow
 def test_a_configured_task_travels_by_value(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: tmp_path)
+    monkeypatch.setattr("graft.use_cases.flows.flow_objects.base_of", lambda _: tmp_path)
     try:
         assert awaits.using(timeout="1h")() == RESULT
     finally:

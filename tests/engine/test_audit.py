@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from graft.app.analysis.audit import Head, Verifier, parse_checkpoint
 from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command, needed_version
 from graft.engine.records import CHANGES, DENIALS, canonical_json, entry_hash
 from graft.sim.engine.harness import EngineHarness
+from graft.use_cases.analysis.audit import Head, Verifier, parse_checkpoint
 
 
 def batch(texts, number=1, capacity=100, sender="a"):

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
-from graft.app.simulation.driver import SimulationOptions, simulate
 from graft.errors import InvalidFlow, UsageError
+from graft.use_cases.simulation.driver import SimulationOptions, simulate
 from tests.flow_mutation.mutants import Document, Example
 
 ERROR, FINDING, WARNING, SUGGESTION = "error", "finding", "warning", "suggestion"

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl.toml.writer import to_toml
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"

@@ -9,8 +9,8 @@ from pathlib import Path
 from textwrap import dedent
 
 import graft
-from graft.app.data_directory import has_owner
 from graft.storage import LOCK, read_lock_owner
+from graft.use_cases.data_directory import has_owner
 from tests.support.terminals import Program, environment, graft_process
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 

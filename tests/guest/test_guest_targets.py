@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from pydantic import PositiveInt
 
 from graft import flow, task
-from graft.app.flows.flow_objects import compile_in_process
 from graft.errors import UsageError
 from graft.guest.refusals import check_plan
 from graft.guest.targets import Targets
 from graft.plan.actions import PythonAction
 from graft.plan.records import Cache
+from graft.use_cases.flows.flow_objects import compile_in_process
 from graft.usercode import TargetProblem
 from graft.values import Encoder
 from graft.worker.assignment import CacheHit

@@ -10,13 +10,13 @@ import pytest
 import trio
 
 import graft
-from graft.app.stored_runs import StoredRuns
 from graft.cli.read_session import stored_runs
 from graft.client import Client
 from graft.errors import UnknownFlow, UnknownRun
 from graft.guest.replay_check import check_app_runs
 from graft.member.embedded.socket import short_path
 from graft.storage import open_reader
+from graft.use_cases.stored_runs import StoredRuns
 from tests.guest.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 

@@ -9,8 +9,6 @@ import pytest
 import trio
 
 from graft.api.starts import Start
-from graft.app.analysis.selection import select
-from graft.app.retries import prepare_retry
 from graft.cli import main
 from graft.client import Client
 from graft.member.server.monitoring import flow_metrics as metrics
@@ -18,6 +16,8 @@ from graft.member.server.monitoring.monitor import RunLog
 from graft.observability.instruments import Registry
 from graft.plan.apps import REPLAY, describe_worker
 from graft.statuses import LOST_MEMBER
+from graft.use_cases.analysis.selection import select
+from graft.use_cases.retries import prepare_retry
 from tests.guest.fake_workers import MAX_STEPS, FakeWorkers, order_plan
 from tests.support.servers import open_services
 from tests.support.waiting import until

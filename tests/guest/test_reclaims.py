@@ -8,11 +8,11 @@ import pytest
 import trio
 
 import graft
-from graft.app.analysis.recordings import read_recording
 from graft.dispatch.apps.connection import WorkerConnection
 from graft.engine.commands import AttemptSettled
 from graft.engine.reclaims import DETACHED
 from graft.guest import attachment, files
+from graft.use_cases.analysis.recordings import read_recording
 from graft.worker.hosts import app_wire, wire
 from tests.guest.attached import (
     finished,

@@ -4,11 +4,11 @@ import pytest
 
 import graft
 from graft import flow, task
-from graft.app.flows.flow_objects import compile_object
-from graft.app.flows.loading import compile_flow
 from graft.cli import main
 from graft.errors import GraftError, InvalidFlow
 from graft.testing import play
+from graft.use_cases.flows.flow_objects import compile_object
+from graft.use_cases.flows.loading import compile_flow
 
 REFUSAL = "belongs to the app shop, so only a run of that app"
 

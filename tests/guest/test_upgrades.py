@@ -7,14 +7,14 @@ import trio
 
 import graft
 from graft.api.operations import Retry, Upgrade
-from graft.app.detached_client import open_detached
-from graft.app.live_upgrades import check_live_upgrade, submit_live_upgrade
-from graft.app.retries import find_target, preview_on_version
 from graft.cli import main
 from graft.cli.read_session import stored_runs
 from graft.errors import Denied, RunConflict
 from graft.member.embedded.engine import open_embedded
 from graft.service.local import LocalService
+from graft.use_cases.detached_client import open_detached
+from graft.use_cases.live_upgrades import check_live_upgrade, submit_live_upgrade
+from graft.use_cases.retries import find_target, preview_on_version
 from tests.guest.harness import release_directory
 from tests.support.commands import CommandResult
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync

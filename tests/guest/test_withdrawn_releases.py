@@ -8,9 +8,9 @@ import trio
 import graft
 from graft import signal, task
 from graft.api.inspection import CallQuery
-from graft.app.shared_reads import SharedReads
 from graft.cli import main
 from graft.plan.apps import REPLAY
+from graft.use_cases.shared_reads import SharedReads
 from graft.worker.failures import StepFailure
 from tests.support.waiting import until_sync
 

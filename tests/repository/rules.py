@@ -24,7 +24,7 @@ MAY_SLEEP = (
     "tests/bench/",
     "tests/chaos/",
     "tests/compatibility/async_project/",
-    "tests/app/cooperation/flows.py",
+    "tests/use_cases/cooperation/flows.py",
     "tests/support/waiting.py",
 )
 

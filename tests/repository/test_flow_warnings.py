@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.flows.loading import compile_flow
 from graft.errors import InvalidFlow
+from graft.use_cases.flows.loading import compile_flow
 from graft.usercode.environments.declarations import SWITCH
 from graft_dsl import render
 

@@ -15,14 +15,14 @@ from hypothesis import Phase, assume, given, settings
 from hypothesis import strategies as st
 
 import graft
-from graft.app.flows.python_flows import inspection
-from graft.app.flows.values import earlier_params, load_params
 from graft.errors import InvalidParams, RunConflict
 from graft.plan.spilled import is_spilled
 from graft.plan.tags import TAG, escape_input
 from graft.plan.validators import has_validators
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.params import prepare_params
+from graft.use_cases.flows.python_flows import inspection
+from graft.use_cases.flows.values import earlier_params, load_params
 from graft.usercode.typed_arguments import convert_typed
 from graft.values import Decoder
 from graft_dsl import compile_documents
@@ -160,7 +160,7 @@ def test_a_run_gets_the_instances_and_can_be_repeated(tmp_path, monkeypatch, cap
     def order(price: Price, at: datetime, undeclared):
         return look(price, at, undeclared, [price, at])
 
-    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: tmp_path)
+    monkeypatch.setattr("graft.use_cases.flows.flow_objects.base_of", lambda _: tmp_path)
     params = {
         "price": Offer(amount=5, remark="rush"),
         "at": datetime(2026, 3, 28, tzinfo=BERLIN),
@@ -197,7 +197,7 @@ def test_a_run_that_an_earlier_release_started_is_recognized_by_its_params(tmp_p
     def run(status):
         return graft.run(describe, {"status": status}, id="a", data=tmp_path / "data")
 
-    monkeypatch.setattr("graft.app.flows.flow_objects.base_of", lambda _: tmp_path)
+    monkeypatch.setattr("graft.use_cases.flows.flow_objects.base_of", lambda _: tmp_path)
     try:
         with monkeypatch.context() as patch:
             patch.setattr("graft.sdk.functions.prepare_params", submit_as_before)

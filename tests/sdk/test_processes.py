@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import graft
-from graft.app.data_directory import has_owner
 from graft.errors import GraftError, InvalidFlow
 from graft.storage import LOCK, read_lock_owner
+from graft.use_cases.data_directory import has_owner
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.slow

@@ -10,14 +10,14 @@ import trio
 
 import graft
 from graft.api.starts import Message
-from graft.app.data_directory import has_owner
-from graft.app.flows.loading import compile_flow
-from graft.app.location import Location
 from graft.errors import RunConflict
 from graft.member.embedded.engine import open_embedded
 from graft.sdk.loading import LoadedFlow
 from graft.sdk.session import Session
 from graft.service.local import LocalService
+from graft.use_cases.data_directory import has_owner
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.location import Location
 from tests.support.forking import graft_command
 from tests.support.waiting import until, until_sync
 

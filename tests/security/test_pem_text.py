@@ -7,8 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from graft.app.cluster.checks import check_certificates
-from graft.app.location import Location
 from graft.config.loader import load
 from graft.config.rendering import as_json, render
 from graft.errors import GraftError
@@ -19,6 +17,8 @@ from graft.security.certificate_check import check_certificate
 from graft.security.certs import generate_dev_certificates
 from graft.security.expiry import expires_at
 from graft.security.https import HttpsSecurity
+from graft.use_cases.cluster.checks import check_certificates
+from graft.use_cases.location import Location
 
 INTACT = {
     "plain": str,

@@ -8,14 +8,14 @@ import graft
 from graft.api import operations
 from graft.api.starts import Message, Start
 from graft.api.wire import pack, unpack
-from graft.app.analysis.explanation import explain_run, explain_step, read_awaited
-from graft.app.analysis.retry_preview import parked_steps
-from graft.app.flows.python_flows import inspection
-from graft.app.runs import prune_runs
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
 from graft.service.local import LocalService
 from graft.statuses import FINAL
+from graft.use_cases.analysis.explanation import explain_run, explain_step, read_awaited
+from graft.use_cases.analysis.retry_preview import parked_steps
+from graft.use_cases.flows.python_flows import inspection
+from graft.use_cases.runs import prune_runs
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401

@@ -7,7 +7,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.app.analysis.audit import latest_entries
 from graft.errors import NoQuorum, Rejected
 from graft.member.embedded.engine import open_embedded
 from graft.observability.audit import CALLED, SIGNED_IN, AuditRecord, file_audit_sink
@@ -15,6 +14,7 @@ from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest
 from graft.service.audit.trail import AuditTrail
 from graft.service.local import LocalService
+from graft.use_cases.analysis.audit import latest_entries
 from tests.support.waiting import until
 
 REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove")

@@ -10,13 +10,13 @@ from trio.testing import wait_all_tasks_blocked
 
 from graft.api.runs import MAX_AWAITED_RUNS, RunOutcome
 from graft.api.starts import Start
-from graft.app.location import Location
 from graft.client import Client
 from graft.errors import UnknownRun, UsageError
 from graft.sdk import batched_waits, session
 from graft.sdk.messages import Failure
 from graft.service import outcomes
 from graft.service.local import LocalService
+from graft.use_cases.location import Location
 from tests.support.servers import open_engine, open_services, plan_of
 from tests.support.waiting import until
 

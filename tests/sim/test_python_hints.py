@@ -2,9 +2,9 @@
 
 import pytest
 
-from graft.app.simulation.advice import hint_for_file
 from graft.errors import UsageError
 from graft.testing import play, simulate
+from graft.use_cases.simulation.advice import hint_for_file
 from tests.sim.real_flows import small_working_directory  # noqa: F401
 
 SITE = """

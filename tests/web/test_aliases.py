@@ -5,7 +5,7 @@ from attrs import evolve
 
 from graft.api.access import Receipt
 from graft.api.deployed_flows import package_flow
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft.web.live import EVENT_STREAM
 from graft.web.routing import all_routes
 from tests.support.waiting import until

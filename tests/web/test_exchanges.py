@@ -5,8 +5,8 @@ from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
 from graft.api.inspection import RequestQuery, StartedQuery
-from graft.app.flows.loading import compile_flow
 from graft.client import Client
+from graft.use_cases.flows.loading import compile_flow
 from tests.support.servers import open_services
 from tests.support.web_api import as_user
 

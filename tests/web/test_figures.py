@@ -9,11 +9,6 @@ from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.operations import Pause, Retry
 from graft.api.runs import RunSummary, error_line
 from graft.api.starts import Start
-from graft.app.analysis import health
-from graft.app.analysis.explanation import explain_run
-from graft.app.analysis.failures import tolerated_errors
-from graft.app.analysis.step_details import fetch_step_details
-from graft.app.stored_runs import StoredRuns
 from graft.calendars import describe_cron
 from graft.cli.render.explanations import run_explanation_lines
 from graft.cli.render.run_details import run_lines
@@ -21,6 +16,11 @@ from graft.cli.render.step_details import step_lines
 from graft.plan import ErrorRecord
 from graft.plan.deployment import scheduled_run_id
 from graft.service.queries.history import open_history
+from graft.use_cases.analysis import health
+from graft.use_cases.analysis.explanation import explain_run
+from graft.use_cases.analysis.failures import tolerated_errors
+from graft.use_cases.analysis.step_details import fetch_step_details
+from graft.use_cases.stored_runs import StoredRuns
 from tests.support.waiting import until
 from tests.support.web_api import open_api
 

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from tests.support.web_api import as_user
 
 FLOW = """\

@@ -9,8 +9,8 @@ import pytest
 
 from graft.api.inspection import MAX_LOG_FILES, LogQuery
 from graft.api.starts import Start
-from graft.app.analysis.inspection.logs import read_log_page, search_logs
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.analysis.inspection.logs import read_log_page, search_logs
 from graft.worker.logs import archive
 from graft.worker.logs.slices import MAX_LINE, read_slice
 from graft.worker.logs.store import LogStore

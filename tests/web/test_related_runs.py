@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
-from graft.app.flows.loading import compile_flow
-from graft.app.retries import prepare_retry
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.retries import prepare_retry
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

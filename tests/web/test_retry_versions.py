@@ -8,10 +8,10 @@ import trio
 from graft.api.deployed_flows import package_flow
 from graft.api.operations import Upgrade
 from graft.api.runs import is_in_step
-from graft.app.analysis.upgrade_preview import upgrade_effects
-from graft.app.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
-from graft.app.flows.loading import compile_flow
 from graft.errors import Denied
+from graft.use_cases.analysis.upgrade_preview import upgrade_effects
+from graft.use_cases.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
+from graft.use_cases.flows.loading import compile_flow
 from graft.web.backend import Caller
 from graft.web.backends.directory import _submit
 from tests.support.web_api import as_user

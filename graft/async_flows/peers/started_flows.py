@@ -15,9 +15,6 @@ from typing import Any, Final
 
 from attrs import define, evolve
 
-from graft.app.flows.loading import find_flow
-from graft.app.flows.python_flows import build_in_process, inspection, python_target
-from graft.app.flows.validated_params import param_types
 from graft.async_flows.services import StartedFlow
 from graft.async_flows.specs import StartableFlow
 from graft.async_flows.templates import (
@@ -35,6 +32,9 @@ from graft.plan.apps import app_base
 from graft.plan.deployment import KEEP_ALL
 from graft.plan.signature import Signature
 from graft.sdk.results import ResultType
+from graft.use_cases.flows.loading import find_flow
+from graft.use_cases.flows.python_flows import build_in_process, inspection, python_target
+from graft.use_cases.flows.validated_params import param_types
 from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import resolved_signature, signature
 from graft.values import Decoder

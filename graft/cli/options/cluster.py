@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from graft.app.location import Location
 from graft.cli.read_session import run_async
 from graft.cli.render.terminal import out, out_json
 from graft.errors import Unreachable
 from graft.safe_text import plain_text
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.membership import ChangeResult

@@ -7,9 +7,9 @@ from typing import Any, TypeVar
 
 import click
 
-from graft.app.flows.loading import ALLOW_OUTSIDE
 from graft.cli.options.runs import Utf8String
 from graft.errors import UsageError
+from graft.use_cases.flows.loading import ALLOW_OUTSIDE
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -14,20 +14,20 @@ import click
 from attrs import evolve
 
 from graft.api.deployed_flows import deployed_start
-from graft.app.current_namespace import NAMESPACE_VARIABLE, current_namespace
-from graft.app.flows.loading import find_flow
-from graft.app.location import Location
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
 from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
+from graft.use_cases.current_namespace import NAMESPACE_VARIABLE, current_namespace
+from graft.use_cases.flows.loading import find_flow
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.starts import Start
-    from graft.app.analysis.selection import Selection
+    from graft.use_cases.analysis.selection import Selection
     from graft_dsl import Compiled
 
 T = TypeVar("T")
@@ -89,7 +89,7 @@ def read_deployed(location: Location, name: str, body: Callable[[RunReader], Cor
 
 async def check_new_run(reader: RunReader, start: Start, run_id: str, params: dict[str, Any]) -> None:
     """If the run is new, check that `start` is still the current version, and its path params. Raises UsageError."""
-    from graft.app.flows.deployments import check_path_params
+    from graft.use_cases.flows.deployments import check_path_params
 
     if split_app_base(str(start.base)) is not None:
         return  # The engine gives the run to whichever release is current.
@@ -105,8 +105,8 @@ async def check_new_run(reader: RunReader, start: Start, run_id: str, params: di
 
 async def select_deployed(reader: RunReader, flow: Compiled, params: dict[str, Any], **options: Any) -> Selection:
     """Select the nodes for --from or --only, comparing the earlier run with the deployed files."""
-    from graft.app.analysis.selection import select
-    from graft.app.flows.deployments import flow_directory
+    from graft.use_cases.analysis.selection import select
+    from graft.use_cases.flows.deployments import flow_directory
 
     with TemporaryDirectory(prefix="graft-") as scratch:
         base = await flow_directory(reader, str(flow.base), Path(scratch))

@@ -24,12 +24,12 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from graft.app.files import read_stdin, read_text
 from graft.errors import UsageError
 from graft.plan import Block, Param
 from graft.plan.quantities import render_measure
 from graft.plan.types import kind, read_json
 from graft.plan.validators import validators_in
+from graft.use_cases.files import read_stdin, read_text
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

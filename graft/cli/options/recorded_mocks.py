@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.app.location import Location
-from graft.app.simulation.recorded_mocks import RecordedMocks, load_mocks
 from graft.cli.options.location import F, location_options
 from graft.errors import UsageError
+from graft.use_cases.location import Location
+from graft.use_cases.simulation.recorded_mocks import RecordedMocks, load_mocks
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -43,11 +43,11 @@ def resolve_recording(run: str | None, file: str | None, location: Location) -> 
 
 
 def _read_run(run: str, location: Location) -> tuple[str, RecordedMocks]:
-    from graft.app.analysis.recordings import read_recording
-    from graft.app.runs import find_run
-    from graft.app.simulation.recorded_mocks import extract_mocks
     from graft.cli.read_session import read
     from graft.statuses import FINAL
+    from graft.use_cases.analysis.recordings import read_recording
+    from graft.use_cases.runs import find_run
+    from graft.use_cases.simulation.recorded_mocks import extract_mocks
 
     async def body(source: RunReader) -> tuple[str, RecordedMocks]:
         view = await find_run(source, run)

@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 import click
 
 from graft.api.run_query import RunQuery
-from graft.app.analysis.run_filter import combine_filters, parse_filter, time_range_filter
-from graft.app.flows.loading import flow_name
 from graft.cli.options.times import parse_when
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.analysis.run_filter import combine_filters, parse_filter, time_range_filter
+from graft.use_cases.flows.loading import flow_name
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from graft.app.data_directory import require_data_directory
-from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
+from graft.use_cases.data_directory import require_data_directory
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -122,9 +122,9 @@ class StepName(TextType):
 
 def _steps_before(ctx: click.Context) -> list[str]:
     from graft.api.json_records import walk_steps
-    from graft.app.runs import find_run
     from graft.cli.options.flow_command import COMPILED
     from graft.cli.read_session import read
+    from graft.use_cases.runs import find_run
 
     if COMPILED in ctx.meta:
         return [node.name for node in ctx.meta[COMPILED].plan.root.nodes]

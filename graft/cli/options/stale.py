@@ -13,8 +13,8 @@ from graft.cli.render.terminal import Paint, note
 from graft.errors import NoQuorum, UsageError
 
 if TYPE_CHECKING:
-    from graft.app.location import Location
     from graft.client import Client
+    from graft.use_cases.location import Location
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -11,7 +11,6 @@ from attrs import frozen
 from graft import formatting
 from graft.api.membership import RegionReport
 from graft.api.run_query import RunQuery
-from graft.app.cluster.members import member_health
 from graft.cli.read_session import collect
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
@@ -21,6 +20,7 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.plan.quantities import render_amount
 from graft.safe_text import plain_text
 from graft.statuses import FINAL, MANUAL, PARKED, PEER
+from graft.use_cases.cluster.members import member_health
 
 if TYPE_CHECKING:
     from graft.api.membership import MemberView

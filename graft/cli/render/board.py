@@ -17,8 +17,6 @@ import msgspec
 
 from graft import formatting
 from graft.api.runs import WIDE_MAP, CallView, EventView, Idle, ItemsSucceeded, work_ms
-from graft.app.analysis.failures import error_title
-from graft.app.analysis.outline import layer_depth, run_calls
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
@@ -41,6 +39,8 @@ from graft.statuses import (
     STATUSES,
     UNPLACEABLE,
 )
+from graft.use_cases.analysis.failures import error_title
+from graft.use_cases.analysis.outline import layer_depth, run_calls
 
 if TYPE_CHECKING:
     from graft.api.runs import MapView, RunView, StepProgress

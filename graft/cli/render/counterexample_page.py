@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Final
 from xml.etree.ElementTree import Element
 
-from graft.app.files import replace_file
-from graft.app.simulation.driver import SweepSummary
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.markup import add, add_prose, new_page, page_text
 from graft.cli.render.simulation_summary import Assessment, explored_faults, format_sizes, statistics_lines
@@ -24,6 +22,8 @@ from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.traffic import Traffic
 from graft.sim.flow.world import FlowResult
+from graft.use_cases.files import replace_file
+from graft.use_cases.simulation.driver import SweepSummary
 
 TOKENS: Final = """
 :root {

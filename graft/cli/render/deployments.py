@@ -12,12 +12,12 @@ from graft import formatting
 from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
 from graft.api.params import ParamView, param_view
 from graft.api.timestamps import iso
-from graft.app.analysis.deployment_changes import VersionChange
-from graft.app.analysis.plan_diff import PlanChange
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.apps import split_app_base
+from graft.use_cases.analysis.deployment_changes import VersionChange
+from graft.use_cases.analysis.plan_diff import PlanChange
 
 MAX_LISTED_FIRINGS: Final = 5
 

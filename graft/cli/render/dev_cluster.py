@@ -12,7 +12,8 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from graft.app.cluster.dev_cluster import (
+from graft.cli.render.terminal import flush, is_terminal, out
+from graft.use_cases.cluster.dev_cluster import (
     ELECTION_POLL_SECONDS,
     LEADER,
     POLL_SECONDS,
@@ -20,7 +21,6 @@ from graft.app.cluster.dev_cluster import (
     find_leader,
     write_leader_pid,
 )
-from graft.cli.render.terminal import flush, is_terminal, out
 
 
 async def show_cluster(processes: list[MemberProcess], environment: Path, sign_in_url: str) -> None:

@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from graft import formatting
-from graft.app.analysis.causes import Cause
-from graft.app.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms
-from graft.app.analysis.failures import error_title, failure_reason
-from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.analysis.causes import Cause
+from graft.use_cases.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms
+from graft.use_cases.analysis.failures import error_title, failure_reason
+from graft.use_cases.analysis.time_spent import ACTIVITIES
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepView

@@ -6,7 +6,6 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from graft.app.files import write_file
 from graft.cli.render.counterexamples import ReportedRun
 from graft.cli.render.simulation_summary import Assessment, summary_lines
 from graft.cli.render.terminal import Paint
@@ -14,6 +13,7 @@ from graft.plan.sim_settings import Simulation
 from graft.safe_text import plain_text
 from graft.sim.flow.counterexamples import format_counterexample
 from graft.sim.flow.invariants import RULES
+from graft.use_cases.files import write_file
 
 
 def write_junit(

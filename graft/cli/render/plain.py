@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 from graft import formatting
 from graft.api.runs import WIDE_MAP, Idle, work_ms
-from graft.app.analysis.outline import has_async_flow
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, label_of
 from graft.cli.render.styles import Span
@@ -32,6 +31,7 @@ from graft.statuses import (
     RESTARTED,
     WARNING_PREFIX,
 )
+from graft.use_cases.analysis.outline import has_async_flow
 
 if TYPE_CHECKING:
     from graft.api.runs import EventView, StepProgress

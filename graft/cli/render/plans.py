@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from graft.app.analysis.outline import caught_by, describe_node, stage_numbers, walk
-from graft.app.analysis.plan_diff import PlanChange
 from graft.cli.render.styles import Span
 from graft.formatting import format_value, truncate
 from graft.plan import Plan
+from graft.use_cases.analysis.outline import caught_by, describe_node, stage_numbers, walk
+from graft.use_cases.analysis.plan_diff import PlanChange
 
 if TYPE_CHECKING:
-    from graft.app.analysis.selection import Selection
+    from graft.use_cases.analysis.selection import Selection
 
 HIDDEN = "***"
 MAX_SHOWN = 60

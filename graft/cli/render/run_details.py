@@ -14,8 +14,6 @@ import attrs
 from graft import formatting
 from graft.api.bundles import split_base
 from graft.api.json_records import OMITTED, TIMESTAMPS
-from graft.app.analysis.failures import fatal_errors
-from graft.app.analysis.inspection.nurseries import NURSERY, Nursery, nest
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, Row, label_of, render_row
 from graft.cli.render.plans import format_params
@@ -25,6 +23,8 @@ from graft.engine.driver.state.reasons import display_reason
 from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
 from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, MANUAL, NOT_UNDONE, STORE_FULL
+from graft.use_cases.analysis.failures import fatal_errors
+from graft.use_cases.analysis.inspection.nurseries import NURSERY, Nursery, nest
 
 SMALL_MAP = 12
 MAX_ITEMS = 50

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from graft.app.simulation.driver import SweepSummary
 from graft.cli.render.styles import paint_line, status_counts
 from graft.cli.render.terminal import Paint, wrap_text
 from graft.formatting import counted, join_names
@@ -17,6 +16,7 @@ from graft.sim.flow.coverage import CoverageReport, Gap
 from graft.sim.flow.sweep import Coverage, FlowSweep
 from graft.sim.flow.task_faults import TASK_FAULT_NOUNS
 from graft.sim.full.protection import Protection
+from graft.use_cases.simulation.driver import SweepSummary
 
 
 @frozen

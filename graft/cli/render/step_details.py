@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 from graft import formatting
 from graft.api.json_records import log_record, step_record
 from graft.api.timestamps import iso
-from graft.app.analysis.failures import error_title
-from graft.app.analysis.step_details import AttemptView, StepDetails
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reasons import display_reason
 from graft.plan.actions import KIND_NAMES
 from graft.plan.tags import displayed
 from graft.statuses import PEER, STATUSES
+from graft.use_cases.analysis.failures import error_title
+from graft.use_cases.analysis.step_details import AttemptView, StepDetails
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepResult, StepView

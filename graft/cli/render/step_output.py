@@ -19,11 +19,11 @@ import trio
 from graft.api.json_records import walk_steps
 from graft.api.logs import LogLine, is_restart_marker
 from graft.api.timestamps import iso
-from graft.app.analysis.step_details import GROUP_LINES, last_lines
 from graft.cli.render.github_groups import group
 from graft.cli.render.terminal import note
 from graft.errors import GraftError
 from graft.statuses import FINAL
+from graft.use_cases.analysis.step_details import GROUP_LINES, last_lines
 from graft.worker.debugging.terminal import is_debugging
 
 PIPE_BUFFER_BYTES: Final = 4096

@@ -17,12 +17,6 @@ from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import exit_code, walk_steps
 from graft.api.runs import AWAITS_WORKER
-from graft.app.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
-from graft.app.analysis.outline import run_nodes
-from graft.app.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
-from graft.app.analysis.run_tree import RunTree
-from graft.app.analysis.step_details import GROUP_LINES, failed_attempt_tail
-from graft.app.analysis.unschedulable import is_unplaceable
 from graft.cli.options.verbosity import FAILED, NONE, Verbosity
 from graft.cli.render import styles
 from graft.cli.render.github_groups import annotation, group
@@ -49,6 +43,12 @@ from graft.statuses import (
     STORE_FULL,
     WARNING_PREFIX,
 )
+from graft.use_cases.analysis.failures import error_title, fatal_errors, may_have_logs, tolerated_errors
+from graft.use_cases.analysis.outline import run_nodes
+from graft.use_cases.analysis.retry_preview import parked_steps, possibly_undone, reopened_scopes, undone_steps
+from graft.use_cases.analysis.run_tree import RunTree
+from graft.use_cases.analysis.step_details import GROUP_LINES, failed_attempt_tail
+from graft.use_cases.analysis.unschedulable import is_unplaceable
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -13,12 +13,12 @@ from graft.api.membership import ClusterStatus, Membership, MemberView, RegionRe
 from graft.api.operations import Operation, Resume, Retry
 from graft.api.protocol import Service
 from graft.api.runs import InboxItem
-from graft.app.environment_checks import check_move_to_server
-from graft.app.location import Location
 from graft.client import Client
 from graft.errors import GraftError
 from graft.security.grants import roles_in
 from graft.service.local import visible_inbox
+from graft.use_cases.environment_checks import check_move_to_server
+from graft.use_cases.location import Location
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 

@@ -16,13 +16,13 @@ from graft.api.access import USER_PREFIX, TokenView
 from graft.api.membership import MemberView, RegionReport
 from graft.api.operations import Approve, Operation, Pause, Reject, Resume, Upgrade
 from graft.api.protocol import RunReader, Service
-from graft.app.analysis.outline import has_async_flow
-from graft.app.connection import Notify
-from graft.app.detached_client import open_detached
-from graft.app.location import Location
-from graft.app.shared_reads import SharedReads
 from graft.errors import Denied, RunConflict
 from graft.service.upgrades import check_approvals, check_async_approvals
+from graft.use_cases.analysis.outline import has_async_flow
+from graft.use_cases.connection import Notify
+from graft.use_cases.detached_client import open_detached
+from graft.use_cases.location import Location
+from graft.use_cases.shared_reads import SharedReads
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides
 

@@ -9,11 +9,11 @@ from functools import partial
 from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.operations import Operation, operation_name
 from graft.api.protocol import Service
-from graft.app.location import RETRY_SECONDS, Location
 from graft.client import Client
 from graft.member.server.web import WebHost
 from graft.namespaces import DEFAULT_NAMESPACE, stored_name
 from graft.service.local import LocalService
+from graft.use_cases.location import RETRY_SECONDS, Location
 from graft.web.backend import Caller
 from graft.web.backends.connected import check_environment, list_members
 from graft.web.backends.overrides import with_overrides

@@ -6,8 +6,8 @@ from attrs import frozen
 
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
-from graft.app.analysis.outline import plan_path, run_nodes
 from graft.plan.actions import WaitAction
+from graft.use_cases.analysis.outline import plan_path, run_nodes
 from graft.web.problems import not_found
 from graft.web.routing import Route
 

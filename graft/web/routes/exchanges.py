@@ -12,13 +12,13 @@ from graft.api.inspection import OutlineQuery, RequestQuery, RequestView, Starte
 from graft.api.json_records import walk_steps
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
-from graft.app.analysis.outline import run_nodes
 from graft.plan.actions import WaitAction
 from graft.plan.calls import FORM_LABEL, MAX_REQUEST_ID, REQUEST_PREFIX
 from graft.plan.params import Param
 from graft.plan.records import Node
 from graft.plan.types import Type, head, parse_type, render_type
 from graft.statuses import SIGNAL
+from graft.use_cases.analysis.outline import run_nodes
 from graft.web.records import Cursor, Limit, RunRow, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 

@@ -13,10 +13,10 @@ from graft.api.params import ParamView, RunParams, param_view, reusable_params
 from graft.api.protocol import RunReader, Service
 from graft.api.resources import QueueView
 from graft.api.validation import validate_alias
-from graft.app.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
-from graft.app.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
-from graft.app.file_diffs import FileDiff, diff_file
 from graft.errors import UnknownFlow
+from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
+from graft.use_cases.analysis.health import KnownFlow, flow_queues, known_flow, known_flows
+from graft.use_cases.file_diffs import FileDiff, diff_file
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Route
 

@@ -11,10 +11,10 @@ from graft.api.inspection import EventQuery
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import InboxItem, StepView
-from graft.app.analysis.outline import node_at, run_nodes
 from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
 from graft.statuses import APPROVAL, FINAL
+from graft.use_cases.analysis.outline import node_at, run_nodes
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 

@@ -23,9 +23,12 @@ from graft.api.inspection import (
     SampleQuery,
 )
 from graft.api.protocol import RunReader
-from graft.app.analysis.inspection.agent_steps import has_conversation
-from graft.app.analysis.inspection.flows import read_grid, read_trends
-from graft.app.analysis.inspection.records import (
+from graft.errors import UsageError
+from graft.platform.wall_clock import now_ms
+from graft.statuses import FINAL, STATUSES
+from graft.use_cases.analysis.inspection.agent_steps import has_conversation
+from graft.use_cases.analysis.inspection.flows import read_grid, read_trends
+from graft.use_cases.analysis.inspection.records import (
     EventList,
     Explanation,
     FlowGrid,
@@ -38,15 +41,12 @@ from graft.app.analysis.inspection.records import (
     StepDetail,
     Timeline,
 )
-from graft.app.analysis.inspection.runs import run_detail, run_graph
-from graft.app.analysis.inspection.steps import read_items, read_step
-from graft.app.analysis.inspection.timeline import read_explanation, read_timeline
-from graft.app.analysis.inspection.tree import read_shape
-from graft.app.live_upgrades import is_upgradable
-from graft.app.run_versions import read_versions
-from graft.errors import UsageError
-from graft.platform.wall_clock import now_ms
-from graft.statuses import FINAL, STATUSES
+from graft.use_cases.analysis.inspection.runs import run_detail, run_graph
+from graft.use_cases.analysis.inspection.steps import read_items, read_step
+from graft.use_cases.analysis.inspection.timeline import read_explanation, read_timeline
+from graft.use_cases.analysis.inspection.tree import read_shape
+from graft.use_cases.live_upgrades import is_upgradable
+from graft.use_cases.run_versions import read_versions
 from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message
 from graft.web.records import Cursor, Limit
 from graft.web.routing import Call, Route

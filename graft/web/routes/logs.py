@@ -12,11 +12,11 @@ from starlette.responses import Response
 
 from graft.api.protocol import RunReader
 from graft.api.runs import is_in_step
-from graft.app.analysis.inspection.logs import START, read_log_page, search_logs
-from graft.app.analysis.inspection.records import LogMatches, LogPage
-from graft.app.analysis.inspection.tree import read_shape
 from graft.errors import UsageError
 from graft.statuses import FINAL
+from graft.use_cases.analysis.inspection.logs import START, read_log_page, search_logs
+from graft.use_cases.analysis.inspection.records import LogMatches, LogPage
+from graft.use_cases.analysis.inspection.tree import read_shape
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.records import Cursor, Limit
 from graft.web.responses import BINARY, download

@@ -14,7 +14,10 @@ from graft.api.protocol import RunReader
 from graft.api.resources import QueueView
 from graft.api.run_query import IS_ACTIVE, IS_PARKED, RunQuery, comparison
 from graft.api.runs import InboxItem, RunSummary
-from graft.app.analysis.health import (
+from graft.plan.hooks import flow_of
+from graft.platform.wall_clock import now_ms
+from graft.statuses import INTERRUPTED
+from graft.use_cases.analysis.health import (
     GRACE_MS,
     MAX_COUNTED_FAILURES,
     SCANNED_RUNS,
@@ -27,9 +30,6 @@ from graft.app.analysis.health import (
     old_backlogs,
     slow_runs,
 )
-from graft.plan.hooks import flow_of
-from graft.platform.wall_clock import now_ms
-from graft.statuses import INTERRUPTED
 from graft.web.records import RunRow, run_row
 from graft.web.routing import Route
 

@@ -10,9 +10,9 @@ from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
-from graft.app.analysis.retry_preview import RetryPreview, read_for_retry
-from graft.app.retries import FindStale, find_target, preview_on_version, submit_retry
 from graft.errors import GraftError
+from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
+from graft.use_cases.retries import FindStale, find_target, preview_on_version, submit_retry
 from graft.web.problems import to_problem
 from graft.web.routes.operations import ACT, MAX_BULK_RUNS, BulkFailure, BulkRequest, BulkResult, StepPath, for_each_run
 from graft.web.routing import Route

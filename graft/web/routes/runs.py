@@ -12,10 +12,10 @@ from msgspec import Meta
 
 from graft.api.protocol import RunReader, Service
 from graft.api.run_query import RunPage, RunQuery
-from graft.app.analysis.run_filter import RunOrder, combine_filters, parse_filter, sort_key, time_range_filter
 from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
+from graft.use_cases.analysis.run_filter import RunOrder, combine_filters, parse_filter, sort_key, time_range_filter
 from graft.web.records import Cursor, Limit, RunRow, RunStatus, decode_cursor, encode_cursor, run_row
 from graft.web.routing import Route
 

@@ -142,7 +142,7 @@ def test_uninterruptible_build_times_out(
     graft: Graft, write: Write, monkeypatch: pytest.MonkeyPatch, body: str
 ) -> None:
     monkeypatch.setenv("GRAFT_IMPORT_SECONDS", "0.1")
-    monkeypatch.setattr("graft.app.flows.python_flows.GRACE_SECONDS", 0.2)
+    monkeypatch.setattr("graft.use_cases.flows.python_flows.GRACE_SECONDS", 0.2)
     write("stubborn.py", f"import time\nfrom graft import flow\n@flow\ndef stubborn():\n    {body}")
     result = graft("check", "stubborn.py")
     assert result.code == 2

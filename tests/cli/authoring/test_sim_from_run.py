@@ -5,10 +5,10 @@ import shlex
 
 import pytest
 
-from graft.app.analysis.credentials import mask_credentials
 from graft.errors import UsageError
 from graft.plan.tags import TAG
 from graft.testing import simulate
+from graft.use_cases.analysis.credentials import mask_credentials
 
 BATCH = """
 name = "batch"

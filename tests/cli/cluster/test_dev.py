@@ -15,7 +15,9 @@ import pytest
 from attrs import evolve
 
 from graft.api.membership import ClusterStatus
-from graft.app.cluster.dev_cluster import (
+from graft.errors import UsageError
+from graft.security.tls import TlsFiles
+from graft.use_cases.cluster.dev_cluster import (
     DevLayout,
     MemberProcess,
     find_leader,
@@ -24,9 +26,7 @@ from graft.app.cluster.dev_cluster import (
     write_environment,
     write_leader_pid,
 )
-from graft.app.cluster.server_process import log_forced_stop
-from graft.errors import UsageError
-from graft.security.tls import TlsFiles
+from graft.use_cases.cluster.server_process import log_forced_stop
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import Terminal

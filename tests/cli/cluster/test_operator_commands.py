@@ -14,12 +14,12 @@ import trio.testing
 from attrs import evolve
 
 from graft.api.membership import ChangeResult, ClusterStatus, MemberView
-from graft.app.cluster.members import unready_reason, wait_until_ready
 from graft.cli.render.activity import format_free_resources
 from graft.client import Client
 from graft.errors import GraftError, RunConflict
 from graft.member.server.identity import DirectoryIdentity, save_identity
 from graft.member.server.recovery import RecoveryPreview
+from graft.use_cases.cluster.members import unready_reason, wait_until_ready
 from tests.cli.cluster.test_remote_commands import flows  # noqa: F401
 from tests.support.background import background_server
 from tests.support.commands import Graft

@@ -17,13 +17,13 @@ import pytest
 import trio
 from attrs import evolve
 
-from graft.app.cluster import server_process
 from graft.config import Seconds, load
 from graft.errors import DiscoveryUnfit, GraftError, NoQuorum
 from graft.member.discovery.mdns import make as make_mdns
 from graft.member.discovery.records import DiscoveryContext
 from graft.member.server import cluster
 from graft.observability.logs import set_up_logging
+from graft.use_cases.cluster import server_process
 from tests.support.waiting import until
 
 

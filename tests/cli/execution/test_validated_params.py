@@ -7,9 +7,9 @@ from uuid import UUID
 
 import pytest
 
-from graft.app.flows.loading import compile_flow
 from graft.plan.codec import decode, encode, encode_for_client, needed_version
 from graft.plan.validators import without_validators
+from graft.use_cases.flows.loading import compile_flow
 from tests.support.background import background_server
 
 HEADER = """
@@ -326,7 +326,7 @@ def test_only_flows_that_need_a_validator_get_one(graft, define):
 @pytest.mark.release
 def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
-    monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
+    monkeypatch.setattr("graft.use_cases.flows.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
         result = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle")
         partial = graft("run", "batches.py", *EU, "--server", address, "--no-tls", "--no-bundle", "--only", "write")
@@ -337,7 +337,7 @@ def test_an_older_cluster_gets_the_plan_without_validators_and_a_warning(graft, 
 @pytest.mark.release
 def test_a_dry_run_previews_the_plan_that_an_older_cluster_gets(graft, define, monkeypatch, tmp_path_factory):
     define(LOAD)
-    monkeypatch.setattr("graft.app.flows.validated_params.VALIDATORS_SINCE", 1000)
+    monkeypatch.setattr("graft.use_cases.flows.validated_params.VALIDATORS_SINCE", 1000)
     with background_server(tmp_path_factory.mktemp("server")) as address:
         command = "deploy", "batches.py", "--server", address, "--no-tls"
         assert graft(*command).code == 0

@@ -11,13 +11,13 @@ import pytest
 from attrs import evolve
 
 from graft.api.runs import RunView, StepView
-from graft.app.analysis.causes import CAUSE_CODES, Cause, find_causes, upstream_causes
-from graft.app.analysis.explanation import explain_run
-from graft.app.analysis.run_tree import RunTree
-from graft.app.analysis.time_spent import ACTIVITIES
 from graft.cli.render.explanations import MAX_LINKS, MAX_STEPS, run_explanation_lines
 from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths
+from graft.use_cases.analysis.causes import CAUSE_CODES, Cause, find_causes, upstream_causes
+from graft.use_cases.analysis.explanation import explain_run
+from graft.use_cases.analysis.run_tree import RunTree
+from graft.use_cases.analysis.time_spent import ACTIVITIES
 from tests.support.commands import Graft
 from tests.support.plans import START, History, error, group, mapped, plan_of, run_of, step, task
 from tests.support.terminals import Program

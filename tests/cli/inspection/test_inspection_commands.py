@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from graft.app.data_directory import match_run_id
 from graft.errors import UnknownRun, UsageError
 from graft.platform.system import user_name
+from graft.use_cases.data_directory import match_run_id
 from tests.support.commands import Graft
 from tests.support.screens import golden, steady
 

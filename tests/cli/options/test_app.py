@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 import pytest
 
-from graft.app.analysis.suggestions import closest
 from graft.cli.app import ALIASES, cli
 from graft.cli.overview import COMMANDS, FIRST_STEPS, OPTIONS
+from graft.use_cases.analysis.suggestions import closest
 from tests.support.commands import Graft
 
 CONTRACT = """

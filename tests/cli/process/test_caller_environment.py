@@ -141,7 +141,7 @@ def test_client_environment_is_used_even_if_not_sent(project):
     project.flow()
     script = """if True:
         import os, trio, graft
-        from graft.app.flows.loading import compile_flow
+        from graft.use_cases.flows.loading import compile_flow
         async def main(plan):
             async with graft.Client("unix:.graft/socket") as client:
                 for _ in range(2):  # the second start uses a stream

@@ -17,12 +17,12 @@ from attrs import asdict
 from trio.testing import MockClock
 
 from graft.api.protocol import Service
-from graft.app import connection
-from graft.app.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
-from graft.app.location import Location
 from graft.errors import GraftError
 from graft.storage import read_lock_owner
 from graft.storage.lock import DirectoryLock
+from graft.use_cases import connection
+from graft.use_cases.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
+from graft.use_cases.location import Location
 from tests.support.commands import Graft
 from tests.support.processes import marked
 from tests.support.terminals import Program, graft_process

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from graft.app.analysis.causes import find_causes
-from graft.app.analysis.explanation import StepExplanation, explain_run
-from graft.app.analysis.run_tree import RunTree
-from graft.app.analysis.step_details import StepDetails
-from graft.app.runs import describe_resume
 from graft.cli.render.explanations import run_explanation_lines, step_explanation_lines
 from graft.cli.render.step_details import step_lines
+from graft.use_cases.analysis.causes import find_causes
+from graft.use_cases.analysis.explanation import StepExplanation, explain_run
+from graft.use_cases.analysis.run_tree import RunTree
+from graft.use_cases.analysis.step_details import StepDetails
+from graft.use_cases.runs import describe_resume
 from tests.support.plans import mapped, plan_of, run_of, step, task
 
 PLAN = plan_of(task("a"), mapped("each"), task("b", "each"))

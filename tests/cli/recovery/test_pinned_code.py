@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.flows import bundles
 from graft.service import bundles as uploads
+from graft.use_cases.flows import bundles
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 

@@ -11,13 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from graft.api.runs import MapView, StepProgress
-from graft.app.data_directory import find_step
 from graft.cli.render.board import Board, Row, label_of, render_row
 from graft.cli.render.plain import PlainLines
 from graft.cli.render.run_details import MAX_ITEMS, tree_lines
 from graft.errors import UsageError
 from graft.plan import Block, Plan, Repeat
 from graft.statuses import BETWEEN_ITERATIONS, INTERRUPTED
+from graft.use_cases.data_directory import find_step
 from tests.support.plans import START, History, error, flow_node, group, mapped, plan_of, run_of, sleep, step, task
 
 BLOCKS = (Block("group", "ship", (task("label"), task("handover", "label"))),)

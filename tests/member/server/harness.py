@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from graft.app.cluster.server_process import root_cause
 from graft.client import Client
 from graft.config import Settings, load
 from graft.errors import UsageError
@@ -21,6 +20,7 @@ from graft.platform.clocks import boottime
 from graft.platform.system import SystemClock
 from graft.security.certs import generate_dev_certificates
 from graft.security.tls import ClientSecurity, TlsFiles
+from graft.use_cases.cluster.server_process import root_cause
 from graft.worker.hosts.groups import HostGroup
 from graft.worker.hosts.pool import HostedWorker
 from tests.chaos.fleet import free_port

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import trio
 
-from graft.app.data_directory import has_owner
 from graft.errors import UsageError
 from graft.member.server import process
+from graft.use_cases.data_directory import has_owner
 from tests.member.server.harness import Field
 from tests.support.waiting import pause, until
 

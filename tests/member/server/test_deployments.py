@@ -8,9 +8,6 @@ import trio
 from attrs import evolve
 
 from graft.api.deployed_flows import deployed_start, package_flow
-from graft.app.analysis.deployment_changes import read_source
-from graft.app.analysis.health import known_flows
-from graft.app.stored_runs import StoredRuns
 from graft.client import Client
 from graft.engine.commands import DeployFlow
 from graft.errors import Rejected, UsageError
@@ -21,6 +18,9 @@ from graft.service.local import LocalService
 from graft.service.maintenance.blob_collector import filter_referenced
 from graft.service.queries.history import open_history
 from graft.transport.compatibility import missing_method
+from graft.use_cases.analysis.deployment_changes import read_source
+from graft.use_cases.analysis.health import known_flows
+from graft.use_cases.stored_runs import StoredRuns
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.support.servers import open_engine, open_services

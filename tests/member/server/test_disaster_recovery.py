@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 import trio
 
-from graft.app.cluster.server_process import root_cause
-from graft.app.data_directory import has_owner
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.member.embedded.engine import open_embedded
 from graft.member.server import background, configuration
 from graft.member.server.recovery import preview_recovery, recover
 from graft.member.server.restore import Protection, restore
+from graft.use_cases.cluster.server_process import root_cause
+from graft.use_cases.data_directory import has_owner
 from graft_dsl import compile_text
 from tests.member.server.harness import Field
 from tests.member.server.test_forced_failover import assert_cannot_start

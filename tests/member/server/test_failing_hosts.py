@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from graft.api.json_records import walk_steps
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft.worker.failures import YIELD_VARIABLE
 from graft.worker.hosts import pool
 from graft.worker.hosts.flow_table import FlowTable

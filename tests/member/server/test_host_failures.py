@@ -6,11 +6,11 @@ import sys
 import pytest
 
 from graft.api.starts import Start
-from graft.app.cluster.members import member_health
 from graft.errors import UsageError
 from graft.plan import Node
 from graft.plan.actions import RunAction
 from graft.platform.privileges import missing_capabilities
+from graft.use_cases.cluster.members import member_health
 from graft.worker.hosts import pool
 from tests.member.server.harness import Field, steady_members  # noqa: F401
 from tests.support.engines import flow

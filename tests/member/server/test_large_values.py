@@ -7,9 +7,9 @@ from contextlib import nullcontext
 import numpy as np
 import pytest
 
-from graft.app.flows.values import download_payloads, encode_param, payload_store
 from graft.errors import NoRoom
 from graft.member.server.restore import restore
+from graft.use_cases.flows.values import download_payloads, encode_param, payload_store
 from graft.values import decode
 from graft_dsl import compile_file, compile_text
 from tests.member.server.harness import Field

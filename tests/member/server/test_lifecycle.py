@@ -18,9 +18,6 @@ from attrs import evolve
 
 from graft.api.json_records import member_record
 from graft.api.starts import Start
-from graft.app.cluster.members import member_health, wait_until_ready
-from graft.app.cluster.server_process import root_cause
-from graft.app.data_directory import has_owner
 from graft.client import Client
 from graft.config import Settings
 from graft.engine.commands import CLUSTER_VERSION
@@ -33,6 +30,9 @@ from graft.member.server.identity import ensure_identity, load_identity
 from graft.member.server.process import open_member_process
 from graft.raft.driver import RaftDriver, sole_member
 from graft.storage import open_store
+from graft.use_cases.cluster.members import member_health, wait_until_ready
+from graft.use_cases.cluster.server_process import root_cause
+from graft.use_cases.data_directory import has_owner
 from graft.worker import open_hosted_worker
 from graft_dsl import compile_text
 from tests.member.server.harness import FLOW, Field

@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.member.server.harness import Field
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from graft.app.flows.loading import compile_flow
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.chaos.fleet import free_port
 from tests.observability.monitoring.collector import attribute

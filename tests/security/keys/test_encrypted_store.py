@@ -7,8 +7,6 @@ from itertools import count
 
 import pytest
 
-from graft.app.connection import CallerEnvironment, open_as_owner, with_detached
-from graft.app.location import Location
 from graft.errors import KeyUnavailable, StorageError, StoreCorrupt
 from graft.interfaces import Dump, LogBounds, LogEntry, WriteBatch
 from graft.raft.records import Configuration, SnapshotMeta
@@ -19,6 +17,8 @@ from graft.service.maintenance.backup_format import BackupEncoder, open_backup
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
 from graft.storage import SnapshotDirectory, compact, open_reader, open_store, verify
 from graft.storage.encryption import StoreCipher
+from graft.use_cases.connection import CallerEnvironment, open_as_owner, with_detached
+from graft.use_cases.location import Location
 
 MARKER = b"plaintext-marker"
 OLD, NEW = "o" * 32, "n" * 32

@@ -1,7 +1,6 @@
 """The `anomaly` hook and the metric."""
 
 from graft.api.starts import Start
-from graft.app.analysis.assessments import fetch_assessment
 from graft.engine.commands import ReportAnomalies
 from graft.errors import StoreCorrupt
 from graft.member.embedded.engine import open_embedded
@@ -11,6 +10,7 @@ from graft.service import anomalies
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks, unassessed_runs
 from graft.service.local import LocalService
 from graft.service.maintenance.sweeper import Sweeper
+from graft.use_cases.analysis.assessments import fetch_assessment
 from graft.worker.hosts.caller import CallerEnvironment
 from tests.member.cluster.members import open_cluster
 from tests.service.anomalies.member import STEP

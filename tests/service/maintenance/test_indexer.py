@@ -12,12 +12,12 @@ import trio
 
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.app.analysis.run_filter import parse_filter
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.service.maintenance import indexer as indexing
 from graft.service.maintenance.indexer import Indexer
 from graft.service.queries.history import RunReader, open_history
 from graft.service.queries.run_index import DIRECTORY, FILE, IndexedRun, RunIndex, compact_index
+from graft.use_cases.analysis.run_filter import parse_filter
 from graft_dsl import compile_text
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401

@@ -12,14 +12,14 @@ from graft.api.live_runs import live_among
 from graft.api.protocol import RunReader
 from graft.api.run_query import RunQuery
 from graft.api.starts import Start
-from graft.app.analysis.run_filter import parse_filter
-from graft.app.cooperation.related_runs import resume_related
 from graft.errors import GraftError, UsageError
 from graft.member.embedded.socket_server import SingleMember
 from graft.member.server.monitoring.flow_metrics import FlowMetrics
 from graft.observability.instruments import Registry
 from graft.service.anomalies import AnomalyCounter
 from graft.service.queries import history
+from graft.use_cases.analysis.run_filter import parse_filter
+from graft.use_cases.cooperation.related_runs import resume_related
 from graft.web.routing import all_routes
 from tests.guest.fake_workers import FakeWorkers
 from tests.support.operation_counts import assert_bounded, count_operations

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from graft.app.flows.loading import compile_flow
-from graft.app.simulation.declarations import UNREACHABLE, check_services, declared_services
-from graft.app.simulation.other_flows import with_other_flows
 from graft.errors import InvalidFlow, UsageError
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.simulation.declarations import UNREACHABLE, check_services, declared_services
+from graft.use_cases.simulation.other_flows import with_other_flows
 from tests.support.terminals import graft_process
 
 SERVICES = (("URL", "redis"),)

@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 
 PRELOADED = """
-    graft_dsl graft.app graft.cli graft.client graft.config graft.dispatch graft.member.embedded
+    graft_dsl graft.use_cases graft.cli graft.client graft.config graft.dispatch graft.member.embedded
     graft.member.server graft.sdk graft.service graft.sim.flow graft.transport graft.worker
     grpclib.client grpclib.server
 """.split()  # noqa: SIM905

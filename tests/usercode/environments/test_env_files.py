@@ -2,8 +2,8 @@
 
 import pytest
 
-from graft.app.env_files import read_env_files
 from graft.errors import UsageError
+from graft.use_cases.env_files import read_env_files
 
 
 @pytest.fixture

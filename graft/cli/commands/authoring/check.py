@@ -10,25 +10,25 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from graft.api import exit_codes
-from graft.app.flows.executors import executor_warnings
-from graft.app.flows.loading import compile_flow, is_deployed_name, short_secret_warnings, with_diagnostics
-from graft.app.flows.python_flows import PythonTarget, lazy_inspector, python_target
-from graft.app.simulation.isolation import call_isolated, services_to_hide
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.calls import is_async
 from graft.plan.validators import without_validators
+from graft.use_cases.flows.executors import executor_warnings
+from graft.use_cases.flows.loading import compile_flow, is_deployed_name, short_secret_warnings, with_diagnostics
+from graft.use_cases.flows.python_flows import PythonTarget, lazy_inspector, python_target
+from graft.use_cases.simulation.isolation import call_isolated, services_to_hide
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from graft.api.inspection import RunCheck
     from graft.api.protocol import Service
-    from graft.app.location import Location
     from graft.guest.app import App
     from graft.plan import Plan
+    from graft.use_cases.location import Location
     from graft_dsl import Compiled
     from graft_dsl.diagnostics import Diagnostic
 
@@ -134,7 +134,7 @@ def _compiled_flows(target: str, subject: Compiled | App | None) -> list[tuple[s
         return []
     if isinstance(subject, Compiled):
         return [(target, subject)]
-    from graft.app.flows.flow_objects import compile_object
+    from graft.use_cases.flows.flow_objects import compile_object
 
     with redirect_stdout(sys.stderr):
         flows = [(f"{target}: {name}", compile_object(flow)) for name, flow in subject.flows.items()]
@@ -174,11 +174,11 @@ def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
 
 def _check_flow_runs(target: str, compiled: Compiled | None, location: Location) -> list[RunCheck]:
     """Replay a flow's unfinished runs on a member, with the `compiled` flow or else with their own code."""
-    from graft.app.flows.bundles import prepare_base
-    from graft.app.flows.validated_params import plan_for_cluster
-    from graft.app.interrupts import Interrupts
-    from graft.app.live_checks import MEMBER_CHECKS, check_runs, unfinished_runs
     from graft.cli.session import run_with_service
+    from graft.use_cases.flows.bundles import prepare_base
+    from graft.use_cases.flows.validated_params import plan_for_cluster
+    from graft.use_cases.interrupts import Interrupts
+    from graft.use_cases.live_checks import MEMBER_CHECKS, check_runs, unfinished_runs
 
     checks: list[RunCheck] = []
 
@@ -198,8 +198,8 @@ def _check_flow_runs(target: str, compiled: Compiled | None, location: Location)
 
 def _show_report(target: str, checks: list[RunCheck], as_json: bool) -> int:
     """Print the verdicts on the unfinished runs, and return the exit code."""
-    from graft.app.live_checks import summarize_checks
     from graft.cli.render.live_checks import report_lines, report_record
+    from graft.use_cases.live_checks import summarize_checks
 
     report = summarize_checks(checks)
     if as_json:

@@ -9,17 +9,6 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api.protocol import RunReader
-from graft.app.analysis.explanation import (
-    RunExplanation,
-    StepExplanation,
-    explain_run,
-    explain_step,
-    read_awaited,
-    read_progress,
-)
-from graft.app.data_directory import find_step
-from graft.app.location import Location
-from graft.app.runs import find_target
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName, StepName
 from graft.cli.options.stale import check_stale, stale_option
@@ -29,6 +18,17 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, is_terminal, out, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.analysis.explanation import (
+    RunExplanation,
+    StepExplanation,
+    explain_run,
+    explain_step,
+    read_awaited,
+    read_progress,
+)
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,12 +9,12 @@ from pathlib import Path
 import click
 
 from graft.api import exit_codes
-from graft.app.files import read_stdin, read_text, replace_file
-from graft.app.flows.loading import compile_flow, find_flow
-from graft.app.flows.python_flows import python_target
 from graft.cli.options.common import outside_option
 from graft.cli.render.terminal import Paint, note, out, out_document
 from graft.errors import GraftError, UsageError
+from graft.use_cases.files import read_stdin, read_text, replace_file
+from graft.use_cases.flows.loading import compile_flow, find_flow
+from graft.use_cases.flows.python_flows import python_target
 
 
 @click.command("fmt")

@@ -6,11 +6,6 @@ from pathlib import Path
 
 import click
 
-from graft.app.analysis.run_tree import render_run
-from graft.app.files import replace_file
-from graft.app.flows.loading import compile_flow
-from graft.app.location import Location
-from graft.app.runs import find_run
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName
@@ -20,6 +15,11 @@ from graft.errors import UsageError
 from graft.plan import Plan
 from graft.plan.calls import is_async
 from graft.plan.validators import without_validators
+from graft.use_cases.analysis.run_tree import render_run
+from graft.use_cases.files import replace_file
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_run
 
 FORMATS = ("text", "mermaid", "dot", "svg", "json")
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api import exit_codes
-from graft.app.files import read_stdin, read_text, replace_file, write_file
 from graft.cli.render.terminal import note, out_document
 from graft.errors import UsageError
+from graft.use_cases.files import read_stdin, read_text, replace_file, write_file
 
 if TYPE_CHECKING:
     from graft_dsl.importers.draft import Draft

@@ -11,9 +11,9 @@ from typing import Final
 import click
 
 from graft.api import exit_codes
-from graft.app.files import replace_file
 from graft.cli.options.common import outside_option
 from graft.cli.render.terminal import note, out
+from graft.use_cases.files import replace_file
 
 DEBOUNCE_SECONDS: Final = 0.02
 """The debounce delay before publishing diagnostics."""

@@ -10,9 +10,9 @@ import click
 from click.core import ParameterSource
 
 from graft.api import exit_codes
-from graft.app.files import TESTS_SUFFIX, write_file
 from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
+from graft.use_cases.files import TESTS_SUFFIX, write_file
 
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.app.flows.python_flows import NodeType, inspect_node_type
 from graft.cli.render.styles import print_lines
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.plan.types import render_type
+from graft.use_cases.flows.python_flows import NodeType, inspect_node_type
 
 if TYPE_CHECKING:
     from graft.cli.render.styles import Span

@@ -10,11 +10,6 @@ from typing import Any, Final
 import click
 
 from graft.api import exit_codes
-from graft.app.flows.flow_environments import restart_in_environment
-from graft.app.flows.loading import locate_flow
-from graft.app.location import Location
-from graft.app.simulation.driver import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
-from graft.app.simulation.recorded_mocks import recording_notes, save_mocks
 from graft.cli.options.common import outside_option
 from graft.cli.options.recorded_mocks import recording_options, resolve_recording
 from graft.cli.render.counterexample_page import write_page
@@ -32,6 +27,11 @@ from graft.sim.flow.traffic import record_traffic
 from graft.sim.flow.world import FlowResult
 from graft.sim.full.protection import run_unconfined
 from graft.sim.tiers import TIERS
+from graft.use_cases.flows.flow_environments import restart_in_environment
+from graft.use_cases.flows.loading import locate_flow
+from graft.use_cases.location import Location
+from graft.use_cases.simulation.driver import SEEDS, SimulationOptions, SweepSummary, TierRuns, simulate
+from graft.use_cases.simulation.recorded_mocks import recording_notes, save_mocks
 
 _SEEDS: Final = re.compile(r"(?:([0-9]{1,18}):)?([0-9]{1,18})")
 SHOW_SECONDS = 0.5
@@ -171,8 +171,8 @@ def command(
 def _run_workload(
     workload: str, flow: str | None, slots: tuple[str, ...], hourly_cost: float, given: dict[str, Any]
 ) -> int:
-    from graft.app.simulation.workloads import parse_slots, simulate_workload
     from graft.cli.render.capacity import capacity_lines, capacity_record
+    from graft.use_cases.simulation.workloads import parse_slots, simulate_workload
 
     others = [
         name for name, value in given.items() if value and name not in ("members", "as_json", "jobs", "strict", "real")

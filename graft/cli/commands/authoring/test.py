@@ -12,7 +12,6 @@ import click
 from attrs import frozen
 
 from graft.api import exit_codes
-from graft.app.simulation.flow_tests import coverage_gaps, read_cases, run_flow_case
 from graft.cli.options.common import outside_option
 from graft.cli.options.env_file import env_file_option
 from graft.cli.render.counterexamples import TracePrinter
@@ -23,6 +22,7 @@ from graft.errors import UsageError
 from graft.plan.validators import without_validators
 from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.invariants import planned_steps
+from graft.use_cases.simulation.flow_tests import coverage_gaps, read_cases, run_flow_case
 from graft_dsl.reader.flow_tests import FlowCase, find_flow_tests
 
 

@@ -13,8 +13,6 @@ import click
 from graft import formatting
 from graft.api import exit_codes
 from graft.api.protocol import RunReader
-from graft.app.analysis.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
 from graft.cli.render.styles import Span
@@ -22,6 +20,8 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.observability.audit import EVENTS, OUTCOMES
+from graft.use_cases.analysis.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
+from graft.use_cases.location import Location
 
 HEAD: Final = ("TIME", "USER", "NAMESPACE", "OUTCOME", "EVENT")
 MAX_PROBLEMS: Final = 20

@@ -12,9 +12,6 @@ import attrs
 import click
 
 from graft.api import exit_codes
-from graft.app.cluster.backups import back_up_offline, download_backup, open_backup_file
-from graft.app.data_directory import has_owner, owner_command, require_data_directory
-from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.render.terminal import note, out_json
@@ -22,6 +19,9 @@ from graft.errors import Unreachable, UsageError
 from graft.formatting import counted
 from graft.plan.quantities import render_size
 from graft.service.maintenance.backup_format import FileCounts, is_encrypted_backup, read_file_counts
+from graft.use_cases.cluster.backups import back_up_offline, download_backup, open_backup_file
+from graft.use_cases.data_directory import has_owner, owner_command, require_data_directory
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import click
 
-from graft.app.cluster.failover import fail_over
-from graft.app.location import Location
 from graft.cli.commands.cluster.forced_failover import forced_options
 from graft.cli.commands.cluster.member import json_option
 from graft.cli.options.cluster import call_cluster
@@ -13,6 +11,8 @@ from graft.cli.options.location import location_options
 from graft.cli.options.timeouts import parse_timeout
 from graft.cli.render.terminal import note, out, out_json
 from graft.safe_text import plain_text
+from graft.use_cases.cluster.failover import fail_over
+from graft.use_cases.location import Location
 
 
 @click.command("failover", short_help="Move a cluster to its standby region.")

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from graft.api import exit_codes
-from graft.app.interrupts import Interrupts
-from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
 from graft.cli.commands.cluster.serve import parse_assignments
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.safe_text import plain_text
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

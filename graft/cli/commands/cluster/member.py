@@ -12,15 +12,6 @@ from graft.api import exit_codes
 from graft.api.json_records import member_record, status_record
 from graft.api.membership import RegionReport
 from graft.api.resources import QUEUES_SINCE, QueueView
-from graft.app.analysis.cluster_upgrade import (
-    ClusterUpgrade,
-    check_held_back,
-    describe_cluster_upgrade,
-    plan_cluster_upgrade,
-    upgrade_record,
-)
-from graft.app.cluster.members import wait_until_ready
-from graft.app.location import Location
 from graft.cli.options.cluster import call_cluster, print_change
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import suggesting_stale, warn_stale
@@ -35,6 +26,15 @@ from graft.errors import Denied, GraftError, Unreachable
 from graft.plan.apps import APPS_SINCE
 from graft.plan.quantities import render_size
 from graft.safe_text import plain_text
+from graft.use_cases.analysis.cluster_upgrade import (
+    ClusterUpgrade,
+    check_held_back,
+    describe_cluster_upgrade,
+    plan_cluster_upgrade,
+    upgrade_record,
+)
+from graft.use_cases.cluster.members import wait_until_ready
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

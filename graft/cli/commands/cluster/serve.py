@@ -60,8 +60,8 @@ def command(
     SIGTERM or Ctrl-C drains the member: it hands over its work, waits for running steps (`engine.drain_timeout`) and
     exits. A second signal stops it immediately. SIGHUP reloads the settings.
     """
-    from graft.app.cluster.checks import check_member_executors
     from graft.config import Flag, load
+    from graft.use_cases.cluster.checks import check_member_executors
 
     flags = _flags(name, data, listen, peers, founders, plaintext, assignments)
     named = os.environ.get("GRAFT_CONFIG")
@@ -75,7 +75,7 @@ def command(
         flags |= {f"security.{key}": Flag(f"{certs}/{name}", "--certs") for key, name in file_names.items()}
         loaded = load(sources, environ=os.environ, flags=flags)
     _check_complete(loaded)
-    from graft.app.cluster.server_process import serve
+    from graft.use_cases.cluster.server_process import serve
 
     if not loaded.settings.web.listen:
         return serve(loaded, stop_at_eof=stop_at_eof)

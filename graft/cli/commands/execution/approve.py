@@ -13,10 +13,6 @@ from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.operations import Approve, Reject, Request, Resume, Signal, answer_id
-from graft.app.data_directory import find_step
-from graft.app.interrupts import Interrupts
-from graft.app.location import DEFAULT_DATA_DIRECTORY, Location
-from graft.app.runs import find_target, last_event, only_pending_approval, resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
 from graft.cli.options.timeouts import parse_timeout
@@ -24,6 +20,10 @@ from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
 from graft.plan.calls import NEEDS_KEYS, choose_keys_hint
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import DEFAULT_DATA_DIRECTORY, Location
+from graft.use_cases.runs import find_target, last_event, only_pending_approval, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.interaction import ReplyView

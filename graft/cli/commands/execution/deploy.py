@@ -17,20 +17,6 @@ from graft.api.bundle_contents import BundleContents
 from graft.api.deployed_flows import package_flow, with_bundle
 from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader, Service
-from graft.app.analysis.deployment_changes import (
-    VersionChange,
-    replacement_warnings,
-    schedule_warnings,
-    version_changes,
-)
-from graft.app.data_directory import is_served
-from graft.app.flows.app_flows import refuse_app_flow
-from graft.app.flows.bundles import check_project_executors, describe_skipped
-from graft.app.flows.deployments import deploy_warnings, with_missing_modules
-from graft.app.flows.executors import choose_executor
-from graft.app.flows.loading import compile_flow
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
 from graft.cli.commands.inspection.schedule import describe_schedule, environment_text, warn_if_no_scheduler
 from graft.cli.options.common import outside_option
 from graft.cli.options.location import location_options
@@ -40,6 +26,20 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.engine.driver.state.reasons import display_reason
 from graft.errors import UnknownFlow
+from graft.use_cases.analysis.deployment_changes import (
+    VersionChange,
+    replacement_warnings,
+    schedule_warnings,
+    version_changes,
+)
+from graft.use_cases.data_directory import is_served
+from graft.use_cases.flows.app_flows import refuse_app_flow
+from graft.use_cases.flows.bundles import check_project_executors, describe_skipped
+from graft.use_cases.flows.deployments import deploy_warnings, with_missing_modules
+from graft.use_cases.flows.executors import choose_executor
+from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.client import Client
@@ -154,7 +154,7 @@ def _preview(request: Deploy, contents: BundleContents, location: Location) -> _
 
 async def _for_cluster(service: Service, request: Deploy, contents: BundleContents) -> tuple[Deploy, BundleContents]:
     """Remove the features that the cluster's version lacks, with a warning."""
-    from graft.app.flows.validated_params import plan_for_cluster
+    from graft.use_cases.flows.validated_params import plan_for_cluster
 
     request = evolve(request, plan=await plan_for_cluster(service, request.plan, warn))
     if not (service.is_remote and any(file.is_directory for file in contents.files)):

@@ -9,15 +9,15 @@ import click
 from graft.api import exit_codes
 from graft.api.operations import Dismiss
 from graft.api.run_query import FAILING, RunQuery
-from graft.app.flows.loading import flow_name
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.runs import resolve_run_id
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import RunName
 from graft.cli.render.terminal import note
 from graft.errors import RunConflict, UsageError
+from graft.use_cases.flows.loading import flow_name
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.runs import resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

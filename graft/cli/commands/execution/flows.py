@@ -12,11 +12,6 @@ from graft.api import exit_codes
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
-from graft.app.analysis.deployment_changes import read_source, replacement_warnings, version_changes
-from graft.app.analysis.health import flow_failures
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.stored_runs import query_deliveries
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
@@ -35,6 +30,11 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import UsageError
 from graft.formatting import join_names
+from graft.use_cases.analysis.deployment_changes import read_source, replacement_warnings, version_changes
+from graft.use_cases.analysis.health import flow_failures
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.stored_runs import query_deliveries
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"

@@ -9,10 +9,6 @@ import click
 
 from graft.api import exit_codes
 from graft.api.operations import Cancel, ChooseKeys, Pause, Unpause
-from graft.app.data_directory import find_step
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import build_query, filter_options
@@ -21,6 +17,10 @@ from graft.cli.render.terminal import note
 from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.plan.calls import KEY_CHOICES
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.runs import check_cancellable, check_pausable, find_target, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -11,15 +11,6 @@ import click
 
 from graft.api import exit_codes
 from graft.api.operations import Resume
-from graft.app.cooperation.related_runs import RelatedRuns
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.recovery import (
-    preview_resolution,
-    resolve_step,
-)
-from graft.app.retries import prepare_retry, submit_retry
-from graft.app.runs import choose_run_to_resume, describe_resume, last_event
 from graft.cli.options.common import SingleUseOption, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument
@@ -29,6 +20,15 @@ from graft.cli.render.terminal import note
 from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.cooperation.related_runs import RelatedRuns
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.recovery import (
+    preview_resolution,
+    resolve_step,
+)
+from graft.use_cases.retries import prepare_retry, submit_retry
+from graft.use_cases.runs import choose_run_to_resume, describe_resume, last_event
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service

@@ -15,14 +15,6 @@ from attrs import evolve
 from graft import formatting
 from graft.api import exit_codes
 from graft.api.protocol import MAX_SUGGESTION_RUNS
-from graft.app.data_directory import check_id
-from graft.app.flows.bundles import prepare_base
-from graft.app.flows.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
-from graft.app.flows.loading import short_secret_warnings
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.runs import find_finished_run
-from graft.app.working_directory import directory_warnings
 from graft.cli.options.common import SingleUseOption, outside_option
 from graft.cli.options.flow_command import APP_FLOW, COMPILED, DEPLOYED, FLAGS, INTERRUPTS, RunCommand
 from graft.cli.options.location import location_options, with_app_location
@@ -36,14 +28,22 @@ from graft.plan.apps import split_app_base
 from graft.plan.placement import anchor_names
 from graft.plan.validators import has_validators
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.data_directory import check_id
+from graft.use_cases.flows.bundles import prepare_base
+from graft.use_cases.flows.executors import EXECUTOR_VARIABLE, choose_executor, with_run_executor
+from graft.use_cases.flows.loading import short_secret_warnings
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_finished_run
+from graft.use_cases.working_directory import directory_warnings
 from graft.worker.debugging.terminal import POST_MORTEM, terminal_variables
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunView
     from graft.api.starts import Start
-    from graft.app.analysis.selection import Selection
     from graft.plan import Plan
+    from graft.use_cases.analysis.selection import Selection
     from graft_dsl import Compiled
 
 ALIAS_VARIABLE: Final = "GRAFT_ALIAS"
@@ -253,8 +253,8 @@ def _params(ctx: click.Context, compiled: Compiled, flags: Flags, files: tuple[s
 
 def _check_validated(compiled: Compiled, params: dict[str, Any], options: dict[str, Any]) -> None:
     """Raise InvalidParams if a param does not fit its Python type. An existing run may always be repeated."""
-    from graft.app.flows.validated_params import find_invalid_params
     from graft.cli.read_session import read
+    from graft.use_cases.flows.validated_params import find_invalid_params
 
     if (error := find_invalid_params(compiled, params)) is None:
         return
@@ -270,14 +270,14 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
         if options["accept_changed"]:
             raise UsageError("--accept-changed needs --from or --only")
         if options["up_to"]:
-            from graft.app.analysis.selection import select_targets
+            from graft.use_cases.analysis.selection import select_targets
 
             return select_targets(compiled.plan, options["up_to"])
         return None
     if options["from_node"] is not None and options["only"] is not None:
         raise UsageError("--from and --only are mutually exclusive")
-    from graft.app.analysis.selection import select
     from graft.cli.read_session import read
+    from graft.use_cases.analysis.selection import select
 
     arguments = {name: options[name] for name in ("from_node", "only", "accept_changed")}
     base, location = compiled.base, options["location"]
@@ -295,7 +295,7 @@ def _select(compiled: Compiled, params: dict[str, Any], options: dict[str, Any])
     async def select_nodes(source: RunReader) -> Selection:
         plan = compiled.plan
         if location.is_remote and has_validators(plan):
-            from graft.app.flows.validated_params import plan_for_cluster
+            from graft.use_cases.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(cast("Service", source), plan, warn)
         return await select(source, plan, params, base=base, **arguments)
@@ -347,7 +347,7 @@ def _start(
             return True
         await _check_anchors(engine, selection)
         if has_validators(plan) and selection is None and not options["deployed"]:
-            from graft.app.flows.validated_params import plan_for_cluster
+            from graft.use_cases.flows.validated_params import plan_for_cluster
 
             plan = await plan_for_cluster(engine, plan, warn)
         if options["run_id"] is not None:
@@ -427,7 +427,7 @@ def _print_started(run_id: str, location: Location, *, is_active: bool, as_json:
 async def _check_anchors(engine: Service, selection: Selection | None) -> None:
     """Reject a partial run that would fail for lack of an anchor. With one member, `same_as` always holds."""
     if selection is not None and anchor_names(selection.plan) and len(await engine.capacities()) > 1:
-        from graft.app.analysis.selection import check_anchors
+        from graft.use_cases.analysis.selection import check_anchors
 
         check_anchors(selection)
 
@@ -472,8 +472,8 @@ async def _warn_unschedulable(engine: Service, plan: Plan) -> None:
     nodes = (node for block in plan.blocks for node in (*block.nodes, *block.finals))
     if not any(node.runs_on or node.resources or node.affinity for node in nodes):
         return
-    from graft.app.analysis.unschedulable import unschedulable_nodes
     from graft.cli.render.summary import unschedulable_warning
+    from graft.use_cases.analysis.unschedulable import unschedulable_nodes
 
     missing = unschedulable_nodes(plan, await engine.capacities())
     if missing:

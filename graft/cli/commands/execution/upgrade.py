@@ -11,20 +11,6 @@ from attrs import evolve, frozen
 from graft.api import exit_codes
 from graft.api.operations import Resume
 from graft.api.validation import check_upgrade_base
-from graft.app.analysis.upgrade_preview import describe_upgrade
-from graft.app.data_directory import find_step
-from graft.app.flows.bundles import prepare_base
-from graft.app.flows.executors import choose_executor
-from graft.app.flows.loading import compile_flow, is_deployed_name
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.recovery import (
-    check_upgrade,
-    find_stale_steps,
-    preview_upgrade,
-    upgrade_run,
-)
-from graft.app.runs import last_event, resolve_run_id
 from graft.cli.options.common import SingleUseOption, outside_option, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, bundle_option, continuing_options, force_option, run_argument
@@ -35,6 +21,20 @@ from graft.errors import UsageError
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.statuses import MANUAL
+from graft.use_cases.analysis.upgrade_preview import describe_upgrade
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.flows.bundles import prepare_base
+from graft.use_cases.flows.executors import choose_executor
+from graft.use_cases.flows.loading import compile_flow, is_deployed_name
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.recovery import (
+    check_upgrade,
+    find_stale_steps,
+    preview_upgrade,
+    upgrade_run,
+)
+from graft.use_cases.runs import last_event, resolve_run_id
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -190,8 +190,8 @@ class _UpgradeRequest:
 
     async def submit(self, engine: Service, view: RunView) -> int:
         """Describe the upgrade, and then check or apply it. Return the run's last event before that."""
-        from graft.app.analysis.upgrade_files import StaleSteps, stale_warning
-        from graft.app.flows.validated_params import plan_for_cluster
+        from graft.use_cases.analysis.upgrade_files import StaleSteps, stale_warning
+        from graft.use_cases.flows.validated_params import plan_for_cluster
 
         run_id = view.run_id
         flow = self.flow

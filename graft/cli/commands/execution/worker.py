@@ -13,12 +13,12 @@ from pathlib import Path
 import click
 
 from graft.api import exit_codes
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
 from graft.cli.options.location import location_options, with_app_location
 from graft.cli.render.terminal import note
 from graft.errors import GraftError, UsageError
 from graft.platform.system import tune_memory
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 
 
 @click.command("worker")

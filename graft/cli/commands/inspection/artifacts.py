@@ -9,10 +9,6 @@ import click
 
 from graft.api.json_records import artifact_record
 from graft.api.protocol import RunReader
-from graft.app.artifacts import artifact_matches, choose_destinations, download_artifact
-from graft.app.data_directory import find_step
-from graft.app.location import Location
-from graft.app.runs import find_target
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -21,6 +17,10 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json
 from graft.plan.quantities import render_size
 from graft.safe_text import plain_text
+from graft.use_cases.artifacts import artifact_matches, choose_destinations, download_artifact
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_target
 
 if TYPE_CHECKING:
     from graft.api.runs import ArtifactView

@@ -9,8 +9,6 @@ import click
 from graft import formatting
 from graft.api import exit_codes
 from graft.api.json_records import cached_record
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
@@ -18,6 +16,8 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

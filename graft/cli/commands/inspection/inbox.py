@@ -11,7 +11,6 @@ import click
 from graft import formatting
 from graft.api.json_records import inbox_record
 from graft.api.runs import APP_KINDS
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.params import metavar
 from graft.cli.options.stale import stale_option
@@ -25,6 +24,7 @@ from graft.plan.calls import KEY_CHOICES, NEEDS_KEYS
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
 from graft.statuses import POSSIBLE_EFFECT, UNUSED_RESULT
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.runs import InboxItem

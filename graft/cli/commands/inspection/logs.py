@@ -15,9 +15,6 @@ from graft.api.logs import LEVELS, has_level
 from graft.api.protocol import RunReader, ignore_lost
 from graft.api.runs import is_in_step
 from graft.api.timestamps import iso
-from graft.app.data_directory import find_step
-from graft.app.location import Location
-from graft.app.runs import find_target, resolve_run_id, steps_on_removed_members
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -28,6 +25,9 @@ from graft.cli.render.run_details import event_line
 from graft.cli.render.terminal import Paint, note, out, out_chunk, out_json, stop_when_output_closes
 from graft.platform.wall_clock import now_ms
 from graft.safe_text import plain_text
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_target, resolve_run_id, steps_on_removed_members
 
 if TYPE_CHECKING:
     from graft.api.logs import LogLine

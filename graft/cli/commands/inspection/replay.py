@@ -10,13 +10,6 @@ import click
 from attrs import evolve
 
 from graft.api import exit_codes
-from graft.app.analysis.outline import has_async_flow
-from graft.app.analysis.recordings import read_recording
-from graft.app.analysis.replay_diff import compare
-from graft.app.analysis.replay_edits import parse_edit, resolve_step_name
-from graft.app.data_directory import require_data_directory
-from graft.app.location import Location
-from graft.app.runs import find_run
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import run_argument
 from graft.cli.options.stale import stale_option
@@ -37,11 +30,18 @@ from graft.formatting import timestamp
 from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.replay import Breakpoint, RunReplayer
 from graft.storage import open_reader
+from graft.use_cases.analysis.outline import has_async_flow
+from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.analysis.replay_diff import compare
+from graft.use_cases.analysis.replay_edits import parse_edit, resolve_step_name
+from graft.use_cases.data_directory import require_data_directory
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_run
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
-    from graft.app.analysis.replay_diff import Comparison
     from graft.sim.flow.replay import RunRecording
+    from graft.use_cases.analysis.replay_diff import Comparison
 
 
 @click.command("replay")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import click
 
 from graft.api.json_records import resource_record
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
 from graft.cli.render.activity import RESOURCE_COLUMNS, resource_row
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out_json
+from graft.use_cases.location import Location
 
 
 @click.command("resources")

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api import exit_codes
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
 from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import runs_argument
 from graft.cli.render.terminal import note, out, out_json
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.runs import check_removable, prune_runs, remove_runs, resolve_run_id, runs_to_prune
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

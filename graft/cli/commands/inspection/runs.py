@@ -13,14 +13,6 @@ from attrs import evolve
 
 from graft.api.json_records import summary_record
 from graft.api.run_query import FIELDS, RunQuery
-from graft.app.analysis.run_filter import (
-    RunOrder,
-    blocked_runs_filter,
-    combine_filters,
-    sort_key,
-    waiting_reasons,
-)
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import build_query, filter_options
 from graft.cli.options.stale import stale_option
@@ -34,6 +26,14 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.platform.wall_clock import now_ms
 from graft.statuses import MANUAL
+from graft.use_cases.analysis.run_filter import (
+    RunOrder,
+    blocked_runs_filter,
+    combine_filters,
+    sort_key,
+    waiting_reasons,
+)
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
@@ -166,7 +166,7 @@ async def find_runs(
 
 
 async def write_workload(source: RunReader, query: RunQuery, limit: int | None, order: RunOrder) -> None:
-    from graft.app.simulation.workloads import workload_records
+    from graft.use_cases.simulation.workloads import workload_records
 
     async with (
         aclosing(_in_order(source, query, limit, order)) as runs,

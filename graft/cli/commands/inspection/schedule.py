@@ -15,12 +15,6 @@ from graft.api import exit_codes
 from graft.api.deployments import Deploy
 from graft.api.json_records import schedule_record
 from graft.api.timestamps import iso
-from graft.app.data_directory import has_owner, has_scheduler, owner_command
-from graft.app.flows.bundles import prepare_base
-from graft.app.flows.loading import compile_flow, is_deployed_name, is_flow_file
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
-from graft.app.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
 from graft.cli.options.common import outside_option, reason_option
 from graft.cli.options.deployed_flow import read_deployed
 from graft.cli.options.location import location_options
@@ -36,6 +30,12 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import render_duration
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
+from graft.use_cases.data_directory import has_owner, has_scheduler, owner_command
+from graft.use_cases.flows.bundles import prepare_base
+from graft.use_cases.flows.loading import compile_flow, is_deployed_name, is_flow_file
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
+from graft.use_cases.schedules import Backfill, backfill_times, choose_schedule, find_schedule, to_declaration
 
 if TYPE_CHECKING:
     from graft.api.deployments import MomentView, ScheduleView
@@ -71,9 +71,9 @@ def add(flow: str, detach: bool, allow_outside: bool, no_bundle: bool, location:
     --detach starts. That process stays alive as long as any schedule is active.
     """
 
-    from graft.app.analysis.deployment_changes import schedule_warnings
-    from graft.app.flows.validated_params import plan_for_cluster
     from graft.cli.session import run_detached, run_with_service
+    from graft.use_cases.analysis.deployment_changes import schedule_warnings
+    from graft.use_cases.flows.validated_params import plan_for_cluster
 
     compiled = compile_flow(flow, allow_outside=allow_outside)
     if not compiled.schedules:

@@ -11,12 +11,6 @@ import click
 from graft.api.inspection import RunAssessment
 from graft.api.json_records import run_record, step_records, walk_steps
 from graft.api.protocol import RunReader
-from graft.app.analysis.assessments import assessment_fields, fetch_assessment
-from graft.app.analysis.outline import node_at, run_nodes
-from graft.app.analysis.step_details import StepDetails, fetch_step_details
-from graft.app.data_directory import find_step
-from graft.app.location import Location
-from graft.app.runs import find_target
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, run_argument
 from graft.cli.options.stale import stale_option
@@ -27,6 +21,12 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import out_json, supports_unicode, warn
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
+from graft.use_cases.analysis.assessments import assessment_fields, fetch_assessment
+from graft.use_cases.analysis.outline import node_at, run_nodes
+from graft.use_cases.analysis.step_details import StepDetails, fetch_step_details
+from graft.use_cases.data_directory import find_step
+from graft.use_cases.location import Location
+from graft.use_cases.runs import find_target
 
 if TYPE_CHECKING:
     from graft.api.runs import RunView, StepProgress

@@ -7,13 +7,13 @@ from attrs import asdict
 
 from graft.api.interaction import MAX_OFFSET, WAIT_SECONDS, StreamItem, wait_for_state
 from graft.api.protocol import RunReader
-from graft.app.location import Location
-from graft.app.runs import resolve_run_id
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import run_argument
 from graft.cli.read_session import read
 from graft.cli.render.terminal import flush, note, out_chunk, out_json
 from graft.safe_text import one_line
+from graft.use_cases.location import Location
+from graft.use_cases.runs import resolve_run_id
 
 POSITION = click.IntRange(0, MAX_OFFSET)
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.render import styles
 from graft.cli.render.activity import Section, sections
@@ -16,6 +15,7 @@ from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, supports_unicode, width
 from graft.cli.watch import watch_screen
 from graft.platform.wall_clock import now_ms
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

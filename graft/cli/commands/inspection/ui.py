@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from graft.app.data_directory import has_scheduler
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.read_session import run_until_interrupted
 from graft.cli.render.terminal import flush, note, out
 from graft.errors import StorageError
+from graft.use_cases.data_directory import has_scheduler
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.web.backend import Backend

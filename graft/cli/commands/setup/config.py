@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.app.cluster.checks import (
+from graft.cli.render.terminal import note, out
+from graft.safe_text import plain_text
+from graft.use_cases.cluster.checks import (
     check_certificates,
     check_discovery,
     check_member_executors,
     check_transport,
     check_worker_user,
 )
-from graft.cli.render.terminal import note, out
-from graft.safe_text import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -11,8 +11,6 @@ from graft import formatting
 from graft.api import exit_codes
 from graft.api.access import DEFAULT_LIFETIME_SECONDS, SECRET_PREFIX, USER_PREFIX, TokenView, token_id
 from graft.api.json_records import token_record
-from graft.app.interrupts import Interrupts
-from graft.app.location import Location
 from graft.cli.options.location import location_options
 from graft.cli.read_session import read
 from graft.cli.render.table import print_table
@@ -23,6 +21,8 @@ from graft.namespaces import DEFAULT_NAMESPACE
 from graft.plan.quantities import duration_ms
 from graft.security.grants import are_within, is_grant
 from graft.security.roles import USER_ROLES
+from graft.use_cases.interrupts import Interrupts
+from graft.use_cases.location import Location
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service

@@ -1,6 +1,6 @@
 """The effect of a manual retry, found by applying it to a private copy of the run.
 
-A client can predict the retry of a DAG from its plan (`graft.app.analysis.retry_preview`). That of an async flow
+A client can predict the retry of a DAG from its plan (`graft.use_cases.analysis.retry_preview`). That of an async flow
 depends on the order of its journal, which views do not have.
 
 The *cleanup* of an async flow is what it called while its failure was unwinding. That may have reversed a step which

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.cluster.checks import check_isolation
 from graft.client import Client
 from graft.config import load
 from graft.dispatch.isolation.directories import grant_directory, prepare_data_directory
@@ -16,6 +15,7 @@ from graft.dispatch.isolation.user_blobs import UserBlobs
 from graft.errors import InvalidConfig, StoreCorrupt, UsageError
 from graft.service.triggers.files import _without_run_data, find_files
 from graft.storage.blobs import BlobDirectory
+from graft.use_cases.cluster.checks import check_isolation
 from graft.worker.hosts.environment import describe_user
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_file

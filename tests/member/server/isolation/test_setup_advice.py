@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from graft.app.cluster.checks import check_isolation
-from graft.app.location import Location
 from graft.cli.commands.inspection.schedule import environment_text
 from graft.transport.methods import describe_requirement
+from graft.use_cases.cluster.checks import check_isolation
+from graft.use_cases.location import Location
 
 
 @pytest.fixture

@@ -1,0 +1,544 @@
+"""Preview of a retry: which steps rerun, which are kept, and which failure handlers have run in the meantime.
+
+This mirrors the rules in `graft.engine.operations.reopen`, except in a run with async flows, for which the engine
+reports a `RetryEffect`. Handlers matter because one (a refund, say) may have reversed the effect of a step that the
+retry keeps.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from attrs import Factory, evolve, frozen
+
+from graft.api.inspection import RetryEffect, RetryQuery
+from graft.api.json_records import walk_steps
+from graft.api.protocol import RunReader
+from graft.api.runs import RunView, StepView, is_in_step
+from graft.errors import RunConflict, unknown_step
+from graft.formatting import MAX_LISTED, join_names
+from graft.plan import ACTIONS
+from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
+from graft.plan.added_nodes import GROUP
+from graft.plan.calls import FUNCTION_NAME, is_async
+from graft.plan.undo_blocks import undone_path
+from graft.plan.validators import is_validator
+from graft.statuses import ANSWERS, AWAITS_THREAD, BAD, FINAL, NEVER_STARTED, NOT_SELECTED
+from graft.use_cases.analysis.changes import changed_flow
+from graft.use_cases.analysis.exclusions import excluded_nodes
+from graft.use_cases.analysis.failures import tolerated_errors
+from graft.use_cases.analysis.outline import (
+    downstream_nodes,
+    has_async_flow,
+    layer_depth,
+    node_at,
+    run_calls,
+    run_nodes,
+    topological_order,
+)
+from graft.use_cases.analysis.unschedulable import is_unplaceable
+
+if TYPE_CHECKING:
+    from graft.api.runs import RunView, StepView
+    from graft.plan import Block, Plan
+    from graft.plan.records import Layer
+
+_STEPS = re.compile(r"[/\[]")  # separators before a nested step
+EFFECT_FREE_KINDS: Final = ACTIONS.keys() - TASK_KINDS - SCOPE_KINDS  # kinds without external effects
+MAX_SUGGESTIONS = 4  # `--from` suggestions to show
+
+MAX_PATHS: Final = 200
+
+
+class ReopenedScope(msgspec.Struct, frozen=True):
+    """A scope that a retry reopens.
+
+    Steps in `rerun` restart, those in `inside` contain a step that restarts, and the rest are kept. `block` is None for
+    a map or a loop. `steps` omits those that stay excluded by `--from` or `--only`.
+    """
+
+    block: Block | None
+    steps: tuple[StepView, ...]
+    rerun: frozenset[str]
+    inside: frozenset[str]
+
+    @property
+    def is_async(self) -> bool:
+        return self.block is not None and is_async(self.block)
+
+    @property
+    def kept(self) -> list[StepView]:
+        return [step for step in self.steps if not self.is_opened(step)]
+
+    def is_opened(self, step: StepView) -> bool:
+        return step.path in self.rerun or step.path in self.inside
+
+    def may_skip_again(self, step: StepView) -> bool:
+        """Return whether the step was skipped by its own condition, and so may be skipped again."""
+        if self.block is None or self.is_async or step.status != "skipped" or step.reason == NOT_SELECTED:
+            return False
+        rerun = {child.node for child in self.steps if self.is_opened(child)}
+        return not any(step.node in downstream_nodes(self.block, name) for name in rerun)
+
+
+def parked_steps(view: RunView) -> list[StepView]:
+    """Return the steps that a manual retry continues: they gave up, or wait for an abandoned thread."""
+    waiting = [step for step in walk_steps(view.steps) if step.status == "waiting" and step.due_at is None]
+    waiting = [step for step in waiting if not step.awaits_run]
+    return [
+        step for step in waiting if not (is_unplaceable(step) or step.is_suspended or step.reason.startswith(ANSWERS))
+    ]
+
+
+async def read_retry_effect(reader: RunReader, view: RunView, path: str | None) -> RetryEffect | None:
+    """Ask the engine what a retry does, if the plan cannot tell. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    plans = (view.plan, *(addition.plan for addition in view.added))
+    is_needed = view.status in FINAL and any(map(has_async_flow, plans))
+    if not is_needed:
+        return None
+    effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
+    return effect
+
+
+def reopened_scopes(
+    view: RunView, path: str | None, effect: RetryEffect | None = None, changed: Mapping[str, bool] | None = None
+) -> Iterator[ReopenedScope]:
+    """Yield every scope that a retry from `path` reopens, starting with the root.
+
+    Without an `effect`, the steps that rerun in an async flow are a lower bound. For `changed`, see `Migration`.
+    """
+    nodes, templates = run_nodes(view), {step.path: template for step, template in run_calls(view)}
+    known = None if effect is None else (frozenset(effect.rerun), frozenset(effect.reopened))
+    starts = _with_scopes({*undone_steps(view.steps), *([] if path is None else [path])})
+    starts |= {step: restarts or starts.get(step, False) for step, restarts in (changed or {}).items()}
+    unsuccessful = {step.path for step in view.steps if step.status != "succeeded"}
+    excluded = excluded_nodes(view, view.plan, unsuccessful | starts.keys(), [] if path is None else [path])
+    added = {addition.path: addition.plan for addition in view.added}
+    waiting: list[tuple[Plan, Block | Layer, tuple[StepView, ...], bool]] = [
+        (view.plan, view.plan.root, view.steps, False)
+    ]
+    while waiting:
+        plan, container, steps, whole = waiting.pop()
+        steps = tuple(step for step in steps if undone_path(step.path) is None and step.path not in excluded)
+        all_paths = frozenset(step.path for step in steps)
+        block = None if isinstance(container, str) else container
+        rerun, inside = (all_paths, frozenset[str]()) if whole else _plan_rerun(block, steps, starts)
+        if container == "loop" and not whole:
+            rerun, inside = _iterations_to_rerun(steps, rerun, inside)
+        if known is not None and not whole and (not changed or (block is not None and is_async(block))):
+            rerun, inside = all_paths & known[0] | rerun & _never_started(steps), all_paths & known[1]
+        scope = ReopenedScope(block, steps, rerun, inside)
+        yield scope
+        for step in steps:
+            if step.children and scope.is_opened(step):
+                node, inside_of = node_at(nodes, step.path), templates.get(step.path, plan)
+                opened: Block | Layer | None = node.layer(layer_depth(step.path))
+                if opened is None:
+                    index = GROUP if step.path in added else node.action.opens()
+                    if index is None:
+                        continue  # its only child is its `check`
+                    inside_of = added.get(step.path, inside_of)
+                    opened = inside_of.blocks[index]
+                waiting.append((inside_of, opened, step.children, step.path in rerun))
+
+
+def _never_started(steps: tuple[StepView, ...]) -> set[str]:
+    """Return the paths of the nodes that have no record in the engine."""
+    return {step.path for step in steps if step.reason == NEVER_STARTED}
+
+
+def undone_steps(steps: tuple[StepView, ...]) -> list[str]:
+    """Return the paths of the steps that were undone, which a retry reruns."""
+    succeeded = [
+        step for step in walk_steps(steps) if step.status == "succeeded" and step.attempt and not step.children
+    ]
+    return [path for path in (undone_path(step.path) for step in succeeded) if path is not None]
+
+
+def partially_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> dict[str, str]:
+    """Map each undo that was cancelled after starting to its step, if a retry keeps that step."""
+    rerun = {path for scope in scopes for path in scope.rerun}
+    succeeded = {step.path for step in walk_steps(view.steps) if step.status == "succeeded"}
+    started = (step.path for step in walk_steps(view.steps) if step.status == "cancelled" and step.attempt)
+    targets = {undo: path for undo in started if (path := undone_path(undo)) is not None}
+    return {undo: path for undo, path in targets.items() if path in succeeded - rerun}
+
+
+def at_most_once_reruns(view: RunView, scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    """Yield the at-most-once steps that a retry would rerun only after a check or a resolution."""
+    nodes, done = run_nodes(view), set(undone_steps(view.steps))
+    for step in (step for scope in scopes for step in scope.steps if step.path in scope.rerun - done):
+        may_have_effect = step.is_unresolved or (step.attempt and step.status == "succeeded")
+        if may_have_effect and not step.is_confirmed and node_at(nodes, step.path).effect == "once":
+            yield step.path
+
+
+def _with_scopes(paths: set[str]) -> dict[str, bool]:
+    """Map each of `paths` to True and each of their enclosing scopes to False."""
+    around = {path[: match.start()] for path in paths for match in _STEPS.finditer(path)}
+    return dict.fromkeys(around, False) | dict.fromkeys(paths, True)
+
+
+def _plan_rerun(
+    block: Block | None, steps: tuple[StepView, ...], starts: dict[str, bool]
+) -> tuple[frozenset[str], frozenset[str]]:
+    begin = {step.path for step in steps if step.status != "succeeded" or step.path in starts}
+    inside = {step.path for step in steps if step.path in begin and step.children and not starts.get(step.path)}
+    if block is None:
+        return frozenset(begin - inside), frozenset(inside)
+    if is_async(block):
+        return frozenset(begin - inside | {step.path for step in steps if _is_cleanup(step)}), frozenset(inside)
+    finals = {node.name for node in block.finals}
+    begin |= {step.path for step in steps if step.node in finals}
+    after = {name for step in steps if step.path in begin for name in downstream_nodes(block, step.node)}
+    rerun = (begin - inside) | {step.path for step in steps if step.node in after}
+    return frozenset(rerun), frozenset(inside - rerun)
+
+
+def _is_cleanup(step: StepView) -> bool:
+    return step.call is not None and step.call.is_cleanup
+
+
+def _iterations_to_rerun(
+    steps: tuple[StepView, ...], rerun: frozenset[str], inside: frozenset[str]
+) -> tuple[frozenset[str], frozenset[str]]:
+    """Extend the rerun to every iteration after the first affected one."""
+    paths = [step.path for step in steps]
+    first = next((at for at, path in enumerate(paths) if path in rerun or path in inside), len(paths))
+    return frozenset(paths[first + 1 :]) | rerun & {*paths[: first + 1]}, inside & {*paths[: first + 1]}
+
+
+def executed_handlers(scope: ReopenedScope) -> Iterator[tuple[str, str]]:
+    """Yield (path, reason) for the failure handlers and `finally` steps that ran in a scope."""
+    if scope.block is None:
+        return
+    if scope.is_async:
+        ran = (step for step in scope.steps if step.started_at and step.kind not in EFFECT_FREE_KINDS)
+        yield from ((step.path, "cleanup") for step in ran if _is_cleanup(step))
+        return
+    steps = {step.node: step for step in scope.steps}
+    failed = {name for name, step in steps.items() if step.status in BAD}
+    reasons = {catch.to: "catch" for node in scope.block.nodes for catch in node.catch}
+    reasons |= {node.name: "finally" for node in scope.block.finals}
+    for node in (*topological_order(scope.block.nodes), *scope.block.finals):
+        reads = failed.intersection(node.after)
+        if reads or (node.join in ("all_done", "any_failed") and failed.intersection(node.needs)):
+            reasons.setdefault(node.name, "after a failure")
+        elif node.needs and all(dependency in reasons for dependency in node.needs):
+            reasons.setdefault(node.name, reasons[node.needs[0]])
+        if (step := steps.get(node.name)) is None:
+            continue  # It is excluded from the run.
+        if node.name in reasons and step.started_at and step.status != "skipped" and node.kind not in EFFECT_FREE_KINDS:
+            yield step.path, reasons[node.name]
+
+
+def possibly_undone(view: RunView, scopes: Sequence[ReopenedScope]) -> tuple[dict[str, str], list[str]]:
+    """Return the handlers that ran, with reasons, and the kept steps whose effects they may have reversed."""
+    ran = {path: reason for scope in scopes for path, reason in executed_handlers(scope)}
+    retained = [
+        step
+        for scope in scopes
+        for step in scope.kept
+        if step.status == "succeeded" and step.kind not in EFFECT_FREE_KINDS and not _is_internal(step)
+    ]
+    near = {path.rpartition("/")[0] for path in ran}  # the handlers' scopes
+    paths = [step.path for step in retained] if ran else []
+    paths = [path for path in paths if path.rpartition("/")[0] in near] or paths
+    half = partially_undone(view, scopes)
+    return ran | dict.fromkeys(half, "cancelled"), list(dict.fromkeys([*half.values(), *paths]))
+
+
+def check_retry(view: RunView, path: str | None) -> None:
+    """Raise RunConflict if there is nothing to retry."""
+    if view.is_parked_by_exception:
+        return
+    if view.status not in FINAL:
+        if uncertain := next((step.path for step in walk_steps(view.steps) if step.status == "uncertain"), None):
+            hint = f"resolve it with `graft resolve {quote(f'{view.run_id}/{uncertain}')} --did`, or `--did-not`"
+            raise RunConflict(f"the outcome of {uncertain} is uncertain", hint=hint)
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        if not parked and path is not None:
+            hint = f"see `graft show {view.run_id}`; only steps that gave up can be retried before the run finishes"
+            raise RunConflict(f"{path} of run {view.run_id} is not waiting for a retry", hint=hint)
+        if not parked and view.awaited_run:
+            hint = f"it waits for run {view.awaited_run}: see `graft explain {view.run_id}`"
+            raise RunConflict(f"run {view.run_id} has not finished", hint=hint)
+        if not parked and view.failure_warning:
+            hint = f"retry it once its other steps have finished, or after `graft cancel {view.run_id}`"
+            raise RunConflict(f"run {view.run_id} has not finished", hint=hint)
+        if not parked:
+            raise RunConflict(f"run {view.run_id} has not finished", hint=f"`graft resume {view.run_id}` continues it")
+    if path is None and view.status == "succeeded":
+        failed = [f"--from {quote(error.node)}" for error in tolerated_errors(view)][:MAX_SUGGESTIONS]
+        what = f"{', '.join(failed)} (tolerated failures)" if failed else "--from NODE"
+        raise RunConflict(f"run {view.run_id} succeeded", hint=f"name a step to rerun from: {what}")
+
+
+def describe_retry(view: RunView, path: str | None, effect: RetryEffect | None = None) -> list[str]:
+    """Describe what a retry will do. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    if view.is_parked_by_exception:
+        return [f"retry {view.run_id} ({view.name}): continues from {path or 'the exception'}", *_file_changed(view)]
+    if view.status not in FINAL:
+        waiting = [step for step in parked_steps(view) if path in (None, step.path)]
+        actions = []
+        if parked := [step.path for step in waiting if step.reason != AWAITS_THREAD]:
+            actions.append(f"resets the attempts of {join_names(parked)}")
+        if held := [step.path for step in waiting if step.reason == AWAITS_THREAD]:
+            actions.append(f"starts {join_names(held)}, although a thread may still be running")
+        return [f"retry {view.run_id} ({view.name}): {'; '.join(actions)}", *_file_changed(view)]
+    scopes = list(reopened_scopes(view, path, effect))
+    root, undone = scopes[0], undone_steps(view.steps)
+    rerun = [step for step in _rerun_steps(root) if not step.is_confirmed]
+    lines = [
+        f"retry {view.run_id} ({view.name}), generation {view.generation + 1}",
+        f"  runs again: {join_names([_describe_rerun(step, path, root, undone) for step in rerun]) or 'nothing'}",
+        *_inside_lines(scopes),
+    ]
+    if effect is not None and effect.children:
+        lines.append(f"  also retries these runs, when it awaits them: {join_names(effect.children)}")
+    later = () if effect is None else effect.kept_later
+    if kept := [step.path for step in root.kept if step.path not in later and not _is_internal(step)]:
+        lines.append(f"  keeps: {join_names(kept)}")
+    if later:
+        lines.append(f"  keeps, if called again with equal arguments: {join_names(later)}")
+        lines.append("    these followed the failure; to rerun them too, use --from with the step that failed")
+    if confirmed := _confirmed_steps(scopes):
+        lines.append(f"  took effect, so its recorded result is used: {join_names(confirmed)}")
+    if calls := _calls_of_other_runs(scopes):
+        lines.append(f"  with equal arguments, uses the same run and sends nothing again: {join_names(calls)}")
+    nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
+    if checked := [name for name in once if node_at(nodes, name).check is not None]:
+        lines.append(f"  may run only once, so its `check` runs first: {join_names(checked)}")
+    if unchecked := [name for name in once if node_at(nodes, name).check is None]:
+        lines.append(f"  may run only once, so it needs `graft resolve` first: {join_names(unchecked)}")
+    if effect is not None and effect.refusal:
+        lines.append(f"  is refused: {effect.refusal}; {effect.remedy}")
+    else:
+        lines += _handlers_warning(view, scopes)
+    return lines + _file_changed(view)
+
+
+def _confirmed_steps(scopes: Sequence[ReopenedScope]) -> list[str]:
+    """Return the paths of the steps that succeed with their recorded results instead of running again."""
+    return [step.path for scope in scopes for step in scope.steps if step.is_confirmed and step.path in scope.rerun]
+
+
+def _calls_of_other_runs(scopes: Sequence[ReopenedScope]) -> list[str]:
+    """Return the paths of the steps that run again, although a retry does not undo their effect on another run."""
+    return [step.path for scope in scopes for step in scope.steps if step.other_run and step.path in scope.rerun]
+
+
+def _inside_lines(scopes: Sequence[ReopenedScope]) -> Iterator[str]:
+    """List the existing steps that rerun inside each partially rerun map, group or sub-flow."""
+    rerun = {path for scope in scopes for path in scope.rerun}
+    inside = {path for scope in scopes for path in scope.inside}
+
+    def parts(step: StepView) -> Iterator[str]:
+        for child in step.children:
+            if child.path in rerun and not child.is_confirmed:
+                yield child.path
+            elif child.path in inside:
+                yield from parts(child)
+
+    for step in [step for step in scopes[0].steps if step.path in inside][:MAX_LISTED]:
+        if paths := list(parts(step)):
+            yield f"    in {step.path}: {join_names(paths)}"
+
+
+def _handlers_warning(view: RunView, scopes: list[ReopenedScope]) -> list[str]:
+    """Warn that a `finally` step, a handler or a cancelled undo may have reversed a kept step."""
+    ran, undone = possibly_undone(view, scopes)
+    if not undone:
+        return []
+    return [
+        f"  handlers that ran: {join_names([f'{path} ({reason})' for path, reason in ran.items()])}",
+        "    they may have reversed a kept step; to rerun it, use one of:",
+        *(f"      --from {quote(path)}" for path in undone[:MAX_SUGGESTIONS]),
+    ]
+
+
+def _file_changed(view: RunView) -> list[str]:
+    file = changed_flow(view)
+    return [] if file is None else upgrade_hint(view, os.path.relpath(file), os.path.relpath(file))
+
+
+def upgrade_hint(view: RunView, file: str, flow: str, fixed: str = "plan") -> list[str]:
+    """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
+    return [
+        f"  {file} has changed, but a retry uses the run's existing {fixed}",
+        f"    to use the current file: graft upgrade {view.run_id} --to {quote(flow)}",
+    ]
+
+
+def _rerun_steps(root: ReopenedScope) -> list[StepView]:
+    """Return the top-level steps that rerun, excluding undos."""
+    return [step for step in root.steps if root.is_opened(step) and not _is_internal(step)]
+
+
+def _is_internal(step: StepView) -> bool:
+    """Return whether a step only validates a param, and is not the reason for the retry."""
+    return is_validator(step.node) and step.status not in BAD
+
+
+def _describe_rerun(step: StepView, path: str | None, root: ReopenedScope, undone: Sequence[str]) -> str:
+    within = (step.path + "/", step.path + "[")
+    if path is not None and path.startswith(within):
+        return f"{step.path} (from {path})"
+    if step.path in root.inside:
+        was_undone = any(other.startswith(within) for other in undone)
+        return f"{step.path} (its {'failed or undone' if was_undone else 'unsuccessful'} steps)"
+    if root.is_async and step.call is None and step.node == FUNCTION_NAME:
+        return f"{step.path} (replaying the kept calls)"
+    return f"{step.path} (unless it is skipped again)" if root.may_skip_again(step) else step.path
+
+
+@frozen
+class RetryPreview:
+    """The effect of a retry. Each list has the first 200 step paths; a scope stands for all steps inside it.
+
+    Attributes:
+        generation: The generation that the run will have.
+        rerun: The steps that run again, unless a condition skips them.
+        kept: The steps whose results are kept.
+        removed: The nodes that an upgrade drops, with their results.
+        version: The deployed version that the retry would use, if it is a stored one.
+        run_version: The one that the run uses now, likewise.
+        current_version: The current version of the flow, if it is deployed.
+        children: The ids of the first 200 failed descendants that are retried too, once their parents await them.
+    """
+
+    generation: int
+    rerun: list[str]
+    rerun_count: int
+    kept: list[str]
+    kept_count: int
+    warnings: list[str]
+    removed: list[str] = Factory(list)
+    flow: str = ""
+    version: int | None = None
+    run_version: int | None = None
+    current_version: int | None = None
+    children: list[str] = Factory(list)
+    children_count: int = 0
+
+
+@frozen
+class Migration:
+    """The changes that an upgrade makes to a run before it is retried.
+
+    Attributes:
+        view: The run with the new plan, without the steps of removed nodes, and with pending steps for new ones.
+        changed: The steps that restart (True), or that contain a change (False).
+        interrupted: The nodes that start or restart if the run is unfinished.
+    """
+
+    view: RunView
+    changed: Mapping[str, bool]
+    interrupted: Sequence[str]
+    removed: Sequence[str]
+
+
+async def read_for_retry(reader: RunReader, run_id: str, path: str | None) -> RunView:
+    """Return a run that includes the step at `path`. Raises UnknownRun."""
+    view = await reader.get(run_id, summarize=True)
+    if path is not None and not _has_step(view, path):
+        context = await reader.get(run_id, around=path, summarize=True)  # `view` omits old loop iterations
+        if not _has_step(context, path):
+            raise unknown_step(f"run {run_id} has no step {path[:200]}")
+        steps, templates = _merge(view.steps, context.steps), view.templates + context.templates
+        view = evolve(view, steps=steps, added=view.added + context.added, templates=templates)
+    return view
+
+
+async def preview_retry(
+    reader: RunReader, view: RunView, path: str | None, migration: Migration | None = None
+) -> RetryPreview:
+    """Preview a retry from `path`, possibly with an upgrade. Raises RunConflict if there is nothing to retry."""
+    check_retry(view, path)
+    removed = list(migration.removed[:MAX_PATHS]) if migration else []
+    if view.status not in FINAL:
+        parked = [step.path for step in parked_steps(view) if path in (None, step.path)]
+        if migration is not None:
+            gone = [*migration.interrupted, *migration.removed]
+            parked = [step for step in parked if not any(is_in_step(step, node) for node in gone)]
+            parked += migration.interrupted
+        generation, warnings = view.generation + bool(migration), [] if migration else list(_edit_warning(view))
+        return RetryPreview(generation, parked[:MAX_PATHS], len(parked), [], 0, warnings, removed)
+    effect = await read_retry_effect(reader, view, path)
+    scopes = list(reopened_scopes(view, path, effect, migration.changed if migration else None))
+    warnings = list(_warnings(view, scopes, effect))  # these are about what has happened, under the old plan
+    if migration is None:
+        warnings += _edit_warning(view)
+    else:
+        view = migration.view
+        scopes = list(reopened_scopes(view, path, effect, migration.changed))
+    nested = {
+        child.path for scope in scopes for step in scope.steps if step.path in scope.rerun for child in step.children
+    }
+    confirmed = set(_confirmed_steps(scopes))
+    restarted = {step for scope in scopes for step in scope.rerun} - nested - confirmed
+    retained = {step.path for scope in scopes for step in scope.kept} | confirmed
+    paths = [step.path for step in walk_steps(view.steps) if not _is_internal(step)]
+    rerun, kept = [step for step in paths if step in restarted], [step for step in paths if step in retained]
+    generation = view.generation + 1
+    children = [] if effect is None else list(effect.children)
+    return RetryPreview(
+        generation,
+        rerun[:MAX_PATHS],
+        len(rerun),
+        kept[:MAX_PATHS],
+        len(kept),
+        warnings,
+        removed,
+        children=children[:MAX_PATHS],
+        children_count=len(children),
+    )
+
+
+def _has_step(view: RunView, path: str) -> bool:
+    return any(step.path == path for step in walk_steps(view.steps))
+
+
+def _merge(steps: tuple[StepView, ...], context: tuple[StepView, ...]) -> tuple[StepView, ...]:
+    """Add the old iterations that only `context` has."""
+    extra = {step.path: step for step in context}
+    merged = [
+        evolve(step, children=_merge(step.children, extra.pop(step.path).children)) if step.path in extra else step
+        for step in steps
+    ]
+    return (*extra.values(), *merged)
+
+
+def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffect | None) -> Iterator[str]:
+    nodes, once = run_nodes(view), sorted(at_most_once_reruns(view, scopes))
+    if checked := [path for path in once if node_at(nodes, path).check is not None]:
+        yield f"{join_names(checked)} may run only once, so a check runs first."
+    if unchecked := [path for path in once if node_at(nodes, path).check is None]:
+        yield f"{join_names(unchecked)} may run only once, and will wait to be resolved."
+    handlers, undone = possibly_undone(view, scopes)
+    if effect is not None and effect.refusal:
+        yield f"This retry is refused: {effect.refusal}. To continue, {effect.remedy}."
+    elif undone:
+        yield f"{join_names(list(handlers))} may have reversed {join_names(undone)}, which will not run again."
+    if effect is not None and effect.kept_later:
+        yield (
+            f"These steps followed the failure, and keep their results if they are called again with equal arguments: "
+            f"{join_names(effect.kept_later)}. To rerun them too, rerun from the step that failed."
+        )
+    if calls := _calls_of_other_runs(scopes):
+        yield f"With equal arguments, these steps use the same run and send nothing again: {join_names(calls)}."
+    reopened = (step for scope in scopes for step in scope.steps if step.path in scope.inside)
+    if loops := [step.path for step in reopened if (step.rounds or 0) > len(step.children)]:
+        yield f"Older iterations of {join_names(loops)} are not listed. All after a rerun iteration run again."
+
+
+def _edit_warning(view: RunView) -> Iterator[str]:
+    if changed_flow(view) is not None:
+        yield "The flow file has changed, but a retry uses the run's existing plan. `graft upgrade` migrates the run."

@@ -1,0 +1,304 @@
+"""Partial runs: `--up-to NODE`, and `--from NODE` and `--only NODE`, which reuse the results of an earlier run.
+
+All reused results come from a single run (`graft.use_cases.analysis.previous_run`). The nodes that produced them, their code
+and any required output files must be unchanged.
+
+NODE is a top-level node, because groups, sub-flows and maps run as a whole. The exception is a map with `each_key`:
+`--from` can name one item, such as `pick[ord_7]`, and the other results are matched by key, not by position.
+
+An undone result is never reused: `--from` reruns its step and the dependents, and `--only` is rejected.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+import attrs
+from attrs import frozen
+
+from graft.errors import UsageError
+from graft.plan import Block, Node, Plan
+from graft.plan.actions import GroupAction
+from graft.plan.apps import split_app_base
+from graft.plan.calls import is_async
+from graft.plan.partial_runs import isolate, names_read
+from graft.plan.placement import required_anchors
+from graft.plan.targets import omitted_nodes, with_targets
+from graft.plan.validators import validated_params, validator_name
+from graft.statuses import BAD
+from graft.use_cases.analysis.changed_files import changed_files
+from graft.use_cases.analysis.changes import changed_nodes, changed_results
+from graft.use_cases.analysis.outline import downstream_nodes
+from graft.use_cases.analysis.previous_run import find_previous_run, find_undone, nodes_to_redo, undone_error
+from graft.use_cases.analysis.reused_types import check_reused_types
+from graft.use_cases.analysis.suggestions import closest
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.api.runs import RunView, StepView
+
+MAX_SHOWN_NODES = 8
+
+
+@frozen
+class Selection:
+    """The part of a plan to run, and the results to reuse.
+
+    `given` maps node names and item paths to reused results. Nodes in `excluded` are skipped, or with `--up-to` have
+    already been removed from `plan`.
+    """
+
+    plan: Plan
+    run: tuple[str, ...]
+    given: dict[str, Any]
+    excluded: tuple[str, ...]
+    source: RunView | None  # the run that provides the results, if any are needed
+    undone: tuple[str, ...] = ()  # steps that run again because `source` undid them
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def reused_summary(self) -> str:
+        """A description of the reused nodes and items."""
+        items = Counter(path.partition("[")[0] for path in self.given if "[" in path)
+        names = [path for path in self.given if "[" not in path]
+        names += [f"{count} item{'s' * (count != 1)} of {name}" for name, count in items.items()]
+        return ", ".join(names) or "no node"
+
+
+def select_targets(flow: Plan, targets: Sequence[str]) -> Selection:
+    """Select the nodes for `--up-to`. Raises UsageError unless every target is a top-level node of a DAG."""
+    block = flow.root
+    if is_async(block):
+        raise UsageError(
+            f"{flow.name} is an async flow, so it has no graph from which `--up-to` could select",
+            hint="give the flow a param that makes it return early",
+        )
+    for name in targets:
+        _check_target(flow, name)
+    plan = with_targets(flow, targets)
+    names = {node.name for node in block.nodes}
+    omitted = omitted_nodes(plan, names)
+    return Selection(plan, _ordered(block, names - omitted), {}, _ordered(block, omitted), None)
+
+
+async def select(
+    source: RunReader,
+    plan: Plan,
+    params: dict[str, Any],
+    *,
+    base: Path,
+    from_node: str | None,
+    only: str | None,
+    accept_changed: bool,
+    sees_files: bool,
+) -> Selection:
+    """Select the nodes to run and fetch the results to reuse.
+
+    `base` is the flow's directory or app base, and `sees_files` is true if the steps' files are on this machine. Raises
+    UsageError if the node is unknown, no earlier run is suitable, or a reused node has changed without
+    `accept_changed`.
+    """
+    path = from_node if from_node is not None else only
+    assert path is not None
+    block = plan.root
+    if is_async(block):
+        raise UsageError(
+            f"{plan.name} is an async flow, so it has no graph from which `--from` or `--only` could select",
+            hint=f"to rerun an earlier run from one of its steps: graft retry RUN --from {path}",
+        )
+    name = path.partition("[")[0] if only is None and _has_keys(block, path) else path
+    _check_name(block, name, is_only=only is not None)
+    if only is not None:
+        chosen, required = {name}, _needs(block, name)
+        plan = isolate(plan, name)
+    else:
+        chosen = {name} | downstream_nodes(block, name)
+        required = {node.name for node in block.nodes} - chosen
+    chosen, required = _with_validators(block, chosen, required, reuses_items=name != path)
+    rest = {node.name for node in block.nodes} - chosen - required
+    if not required and name == path:
+        return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
+    earlier = await find_previous_run(source, plan, params, required)
+    steps = {step.path: step for step in earlier.steps}
+    items = [] if name == path else _other_items(earlier, name, path)
+    indirect = set() if accept_changed else {node for node in rest if name in downstream_nodes(block, node)}
+    reused = [step for step in earlier.steps if step.path in required | indirect]
+    undone = await find_undone(source, earlier, [*reused, *items], accept_changed=accept_changed)
+    if earlier.status == "succeeded":  # it undid only the losers of races, on which nothing depends
+        rest, required, undone = rest | undone, required - undone, set()
+    if undone and only is not None:
+        raise undone_error(min(undone), earlier.run_id)
+    redo = nodes_to_redo(earlier, block, undone & required, chosen)
+    chosen, required = chosen | redo, required - redo
+    warnings: tuple[str, ...] = ()
+    is_app = split_app_base(str(base)) is not None  # Only its workers have its code and files.
+    if not accept_changed:
+        warnings = await _check_unchanged(
+            source, earlier, plan, base, _ordered(block, required if name == path else {*required, name})
+        )
+        await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
+    _check_item_errors(earlier, plan, chosen, [steps[name] for name in _ordered(block, required)])
+    succeeded = [root for root in _ordered(block, required) if steps[root].status == "succeeded"]
+    results = {root: await source.output(earlier.run_id, root) for root in succeeded}
+    if name not in redo:
+        results |= {
+            item.path: await source.output(earlier.run_id, item.path) for item in items if item.path not in undone
+        }
+    if sees_files and not (accept_changed or is_app):
+        _check_output_files(earlier, plan, base, results, chosen)
+    skipped = {root for root in required if steps[root].status == "skipped"}
+    excluded = _ordered(block, rest | skipped)
+    return Selection(plan, _ordered(block, chosen), results, excluded, earlier, tuple(sorted(undone)), warnings)
+
+
+def _with_validators(
+    block: Block, chosen: set[str], required: set[str], *, reuses_items: bool
+) -> tuple[set[str], set[str]]:
+    """Reuse the validators if anything else is reused, so that all results come from the same params."""
+    validators = {validator_name(param) for param in validated_params(block)} - chosen
+    if required - validators or reuses_items:
+        return chosen, required | validators
+    return chosen | validators, set()
+
+
+def check_anchors(selection: Selection) -> None:
+    """Raise UsageError if a selected node has a required affinity rule about a reused one, whose member is unknown."""
+    block, anchor_names = selection.plan.root, set[str]()
+    others = {node.name: node for node in block.nodes if node.name in selection.given}
+    waiting = [node for node in block.nodes if node.name in selection.run] + list(block.finals)
+    for node in waiting:  # an anchor may itself have an anchor
+        names = others.keys() & set(required_anchors(selection.plan, node))
+        anchor_names |= names
+        waiting += map(others.pop, names)
+    if anchors := sorted(anchor_names, key=lambda name: (-len(downstream_nodes(block, name)), name)):  # upstream first
+        raise UsageError(
+            f"{', '.join(anchors)} must run too, because a required `affinity` cannot refer to a reused result",
+            hint=f"start with --from {anchors[0]} or earlier, or use `graft retry RUN --from NODE` on the original run",
+        )
+
+
+def _has_keys(block: Block, path: str) -> bool:
+    """Return whether `path` names an item of a map with `each_key`."""
+    name, _, rest = path.partition("[")
+    maps = (node.for_each for node in block.nodes if node.name == name)
+    return rest.find("]") == len(rest) - 1 and any(spec is not None and spec.each_key is not None for spec in maps)
+
+
+def _other_items(earlier: RunView, name: str, path: str) -> list[StepView]:
+    """Return the items to reuse when `path` is rerun. Raises UsageError if the earlier run had no such item."""
+    items = [item for step in earlier.steps if step.path == name for item in step.children]
+    paths = [item.path for item in items]
+    if path not in paths:
+        hint = f"it had {', '.join(paths[:8])}" if paths else f"rerun the whole map with --from {name}"
+        raise UsageError(f"there was no {path} in run {earlier.run_id}", hint=hint)
+    return [item for item in items if item.status == "succeeded" and item.path != path]
+
+
+async def _check_unchanged(
+    source: RunReader, earlier: RunView, plan: Plan, base: Path, required: tuple[str, ...]
+) -> tuple[str, ...]:
+    """Raise UsageError if a reused node or its files changed. Return warnings for suspected changes."""
+    nodes = changed_nodes(earlier.plan, plan, required)
+    has_app = any(map(split_app_base, (str(base), earlier.flow_base)))
+    if has_app and not nodes:
+        if str(base) == earlier.flow_base:
+            return ()
+        return (f"run {earlier.run_id} used another release, whose code may differ, but its results are reused",)
+    changes = [] if has_app else await changed_files(source, earlier, base, set(required) - set(nodes))
+    files = {change.node.partition("/")[0]: change for change in changes if not change.suspicion}
+    if not nodes and not files:
+        return tuple(
+            f"{change.text} {change.suspicion}, but the result of run {earlier.run_id} is reused" for change in changes
+        )
+    what = [f"the definition of {name}" for name in nodes]
+    what += [attrs.evolve(change, node=name).text for name, change in files.items()]
+    raise UsageError(
+        f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
+        hint=f"rerun with --from {next(name for name in required if name in {*nodes, *files})}, or reuse the "
+        "results anyway with --accept-changed",
+    )
+
+
+def _check_output_files(earlier: RunView, plan: Plan, base: Path, results: dict[str, Any], chosen: set[str]) -> None:
+    """Raise UsageError if a selected node needs an output file that was modified or deleted."""
+    needed = {dependency for name in chosen for dependency in _needs(plan.root, name)} & results.keys()
+    for name in _ordered(plan.root, needed):
+        for file, what in changed_results(plan, _node(plan.root, name), base, results[name]):
+            raise UsageError(
+                f"the file {file}, the result of {name} in run {earlier.run_id}, {what}",
+                hint=f"recreate it with --from {name}, or reuse the result anyway with --accept-changed",
+            )
+
+
+def _check_item_errors(earlier: RunView, plan: Plan, chosen: set[str], reused: list[StepView]) -> None:
+    """Raise UsageError if a selected node reads the errors of a reused map, which are not carried over."""
+    read = {name for node in plan.root.nodes if node.name in chosen for name in names_read(plan, node)}
+    for step in reused:
+        if f"{step.node}.errors" in read and any(item.status in BAD for item in step.children):
+            raise UsageError(
+                f"items of {step.node} failed in run {earlier.run_id}, and their errors cannot be reused",
+                hint=f"rerun with --from {step.node}, or keep them with `graft retry {earlier.run_id} --from NODE`",
+            )
+
+
+def _needs(block: Block, name: str) -> set[str]:
+    node = _node(block, name)
+    return set(node.needs) | set(node.after)
+
+
+def _node(block: Block, name: str) -> Node:
+    return next(node for node in block.nodes if node.name == name)
+
+
+def _check_target(flow: Plan, name: str) -> None:
+    """Raise UsageError unless `name` is a top-level node."""
+    names = {node.name for node in flow.root.nodes}
+    if name in names:
+        return
+    parts = name.replace(",", " ").split()
+    if len(parts) > 1 and names.issuperset(parts):
+        options = " ".join(f"--up-to {part}" for part in parts)
+        raise UsageError("--up-to takes one node", hint=f"repeat the option: {options}")
+    outer = name.partition("/")[0].partition("[")[0]
+    if outer not in names:
+        outer = next((node.name for node in flow.root.nodes if _contains(flow, node, outer)), outer)
+    _check_name(flow.root, outer, is_only=False)
+    raise UsageError(f"{name} is inside {outer}", hint=f"use --up-to {outer}, which runs it as a whole")
+
+
+def _contains(flow: Plan, node: Node, name: str) -> bool:
+    """Return whether `node` is a group that has a node called `name`, at any depth."""
+    if not isinstance(node.action, GroupAction):
+        return False
+    return any(child.name == name or _contains(flow, child, name) for child in flow.blocks[node.action.block].nodes)
+
+
+def _check_name(block: Block, name: str, *, is_only: bool) -> None:
+    names = [node.name for node in block.nodes]
+    if name in names:
+        return
+    if any(node.name == name for node in block.finals):
+        raise UsageError(f"{name} is a `finally` node", hint="name another node; `finally` nodes always run after it")
+    if "/" in name or "[" in name:
+        hint = "name a top-level node; it runs as a whole"
+        outer = name.partition("[")[0]
+        if is_only and _has_keys(block, name):
+            hint += f"; --from {quote(name)} runs this item and its dependents"
+        elif not is_only and outer in names and _node(block, outer).for_each is not None and "/" not in name:
+            hint += f", unless {outer} sets `each_key`"
+        raise UsageError(f"{name} is inside another node", hint=hint)
+    close = closest(name, names)
+    shown = ", ".join(names[:MAX_SHOWN_NODES])
+    if len(names) > MAX_SHOWN_NODES:
+        shown += f" and {len(names) - MAX_SHOWN_NODES} more"
+    hint = f"did you mean {close[0]}?" if close else f"it has {shown}"
+    raise UsageError(f"the flow {block.name} has no node {name}", hint=hint)
+
+
+def _ordered(block: Block, names: Iterable[str]) -> tuple[str, ...]:
+    chosen = set(names)
+    return tuple(node.name for node in block.nodes if node.name in chosen)

@@ -1,0 +1,185 @@
+"""Errors and warnings for a local run whose environment is not the one that the user may expect."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from graft.api.operations import Cancel, Dismiss, Operation, Pause, Upgrade, operation_name
+from graft.dispatch.environment_fingerprints import Fingerprint, FingerprintFiles, name_of
+from graft.dispatch.run_environments import CONTINUING
+from graft.errors import RunConflict, UsageError
+from graft.formatting import join_names
+from graft.namespaces import stored_name
+from graft.platform.processes import initial_variables
+from graft.statuses import FINAL
+from graft.storage import LOCK, read_lock_owner
+from graft.use_cases.data_directory import is_served
+from graft.use_cases.env_files import read_env_files
+from graft.use_cases.environment_changes import named_variables, remaining_tasks, selects_service
+from graft.usercode.environments import ENV_FILE_VARIABLE
+from graft.usercode.environments.flow_base import base_directory
+from graft.worker.hosts.caller import CallerEnvironment, is_session_variable
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.api.runs import RunView
+    from graft.client import Client
+    from graft.plan import Node, Plan
+    from graft.use_cases.location import Location
+
+ENVIRONMENTS_SINCE: Final = 11  # a local owner with a lower cluster version ignores the caller's environment
+ACCEPT_VARIABLE: Final = "GRAFT_ACCEPT_ENVIRONMENT"
+
+
+class EnvironmentChecks:
+    """Comparisons of this command's environment with the fingerprints in the data directory."""
+
+    def __init__(
+        self, service: Service, location: Location, caller: CallerEnvironment, notify: Callable[[str], None]
+    ) -> None:
+        self._notify = notify
+        self._service, self._location, self._caller = service, location, caller
+        self._fingerprints = FingerprintFiles(Path(location.data))
+        self._has_reported = False
+        self._warned: set[bytes | str] = set()  # salts, which a run shares with those that it started, or else ids
+
+    @asynccontextmanager
+    async def around(self, operation: Operation) -> AsyncIterator[CallerEnvironment]:
+        """Wrap an operation, yield the environment to send with it, and warn if the run moves to a different one.
+
+        Raises RunConflict if the operation could point the remaining steps at another service as a side effect.
+        """
+        run_id = operation.run_id
+        before, caller = self._fingerprint(run_id), self._caller
+        if before and before.env_files and ENV_FILE_VARIABLE not in os.environ:
+            caller = self._with_env_files(os.fsdecode(before.env_files), operation)
+        changed = [] if before is None else before.differences(caller)
+        withheld: list[str] = []
+        if before and changed and not _is_accepted(self._location) and await self._rebinds(operation, before):
+            withheld = self._check_changes(await self._service.get(run_id), operation, before, caller)
+        if withheld:
+            variables = caller.variables.items()
+            caller = replace(caller, variables={key: value for key, value in variables if name_of(key) not in withheld})
+        yield caller
+        after = self._fingerprint(run_id)
+        if before is not None and after is None:
+            self.report_if_ignored(run_id)
+        elif before is not None and after != before and (before.salt or run_id) not in self._warned:
+            self._warned.add(before.salt or run_id)
+            if before.directory and after is not None and after.directory != before.directory:
+                old, new = os.fsdecode(before.directory), os.fsdecode(after.directory)
+                self._notify(f"warning: run {run_id} continues in {new}, because its working directory {old} is gone")
+            if withheld:
+                self._notify(f"run {run_id} continues without {join_names(withheld)}, as it was started")
+            if names := before.differences(caller):
+                self._notify(
+                    f"warning: run {run_id} continues in this command's environment, "
+                    f"which differs in {join_names(names)}"
+                )
+
+    def _with_env_files(self, paths: str, operation: Operation) -> CallerEnvironment:
+        """Return this command's environment plus the run's `.env` files. Raises UsageError if one is unreadable."""
+        try:
+            variables = read_env_files(paths.split(os.pathsep)) | {ENV_FILE_VARIABLE: paths}
+        except UsageError as error:
+            if isinstance(operation, (Pause, Cancel, Dismiss)) or os.environ.get(ACCEPT_VARIABLE) == "1":
+                return self._caller
+            hint = f"restore the file, pass another with --env-file, or set {ACCEPT_VARIABLE}=1 to do without"
+            raise UsageError(f"run {operation.run_id} needs its env file: {error.message}", hint=hint) from None
+        added = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+        return replace(self._caller, variables=added | self._caller.variables)
+
+    def _fingerprint(self, run_id: str) -> Fingerprint | None:
+        return self._fingerprints.read(stored_name(self._location.namespace, run_id))
+
+    async def _rebinds(self, operation: Operation, fingerprint: Fingerprint) -> bool:
+        """Return whether the run will take this command's environment, because the owner does not have its own."""
+        run = await self._service.summary(operation.run_id)
+        if run.status in FINAL or isinstance(operation, (Pause, Dismiss)):
+            return isinstance(operation, Upgrade)
+        owner = read_lock_owner(Path(self._location.data, LOCK))
+        has_same_owner = self._service.is_remote and owner is not None and owner.pid == fingerprint.owner_pid
+        return run.is_interrupted or not has_same_owner
+
+    def _check_changes(
+        self, run: RunView, operation: Operation, before: Fingerprint, caller: CallerEnvironment
+    ) -> list[str]:
+        """Return the new variables to withhold from the run. Raises RunConflict if that is not enough."""
+        if not (tasks := _tasks_after(operation, run)):
+            return []
+        changed = before.differences(caller)
+        added = set(changed) - before.digests.keys() if before.digests else set()  # a damaged one has no names
+        plan, base = (operation.plan, operation.base) if isinstance(operation, Upgrade) else (run.plan, "")
+        named = named_variables(changed, plan, tasks, base_directory(base) or run.flow_base)
+        relevant = named | {name for name in changed if selects_service(name)}
+        if isinstance(operation, Upgrade):  # the new flow may need variables that the old one did not
+            relevant -= (added & named) - named_variables(changed, run.plan, remaining_tasks(run.plan), run.flow_base)
+        if conflicts := sorted(relevant - (added - named)):
+            raise RunConflict(
+                f"run {run.run_id} was started with a different {join_names(conflicts)}, "
+                "which its remaining steps may use",
+                hint=f"repeat this command with the original values, or with {ACCEPT_VARIABLE}=1 to use these",
+            )
+        return sorted(relevant)
+
+    async def check_owner(self, client: Client, plan: Plan, base: str) -> None:
+        """Raise RunConflict if an owner of an older release would give the plan's commands different variables."""
+        data = self._location.data
+        changed = [] if is_served(data) else _differences_from_owner(data)
+        is_older = changed and (await client.status()).cluster_version < ENVIRONMENTS_SINCE
+        if is_older and (names := sorted(named_variables(changed, plan, remaining_tasks(plan), base))):
+            raise RunConflict(
+                f"an older Graft process owns {data}, and would run this flow with its own {join_names(names)}",
+                hint="wait for that process to exit, or select another directory with --data",
+            )
+
+    def report_if_ignored(self, run_id: str) -> None:
+        """Warn once if the owner did not take this environment: it is one of several members, or an older release."""
+        if self._has_reported or self._fingerprint(run_id) is not None:
+            return
+        self._has_reported = True
+        if is_served(self._location.data):
+            self._notify(f"warning: run {run_id} uses the server's configured environment, not this command's")
+        elif names := _differences_from_owner(self._location.data):
+            self._notify(
+                f"an earlier command's process runs this, and its environment variables differ: {join_names(names)}"
+            )
+            self._notify("  to use yours, wait for that process to exit, or select another directory with --data")
+
+
+async def check_move_to_server(service: Service, location: Location, operation: Operation) -> None:
+    """Raise RunConflict if a remote operation would continue an interrupted local run as a side effect."""
+    if operation_name(operation) not in CONTINUING or _is_accepted(location):
+        return
+    run_id = operation.run_id
+    if (await service.summary(run_id)).is_interrupted and _tasks_after(operation, await service.get(run_id)):
+        raise RunConflict(
+            f"run {run_id} is interrupted, and its remaining steps would run in the server's environment",
+            hint=f"continue it without --server in its original environment; to use the server's, "
+            f"run `graft resume {run_id}{location.flags}` or set {ACCEPT_VARIABLE}=1",
+        )
+
+
+def _is_accepted(location: Location) -> bool:
+    return location.accepts_environment or os.environ.get(ACCEPT_VARIABLE) == "1"
+
+
+def _tasks_after(operation: Operation, run: RunView) -> list[tuple[Node, str]]:
+    if isinstance(operation, Upgrade):
+        return remaining_tasks(operation.plan)
+    cancelled = run.status == "cancelling" or (isinstance(operation, Cancel) and operation.path is None)
+    return remaining_tasks(run.plan, run.steps, cancelled=cancelled)
+
+
+def _differences_from_owner(data: str) -> list[str]:
+    owner = read_lock_owner(Path(data, LOCK))
+    if owner is None or not owner.is_alive() or not (theirs := initial_variables(owner.pid)):
+        return []
+    names = {os.fsdecode(name) for name, _ in initial_variables(os.getpid()).items() ^ theirs.items()}
+    return sorted(name for name in names if not is_session_variable(name))

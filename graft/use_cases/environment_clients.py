@@ -1,0 +1,87 @@
+"""Clients that protect the environment of local runs. Importing this module loads gRPC."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from graft.api.deployments import Deploy
+from graft.api.operations import Operation
+from graft.api.starts import Start
+from graft.client import Client
+from graft.client.operations import submit
+from graft.plan import Plan
+from graft.plan.apps import split_app_base
+from graft.plan.deployment import DeclaredSchedule, RunRetention
+from graft.use_cases.environment_checks import EnvironmentChecks, check_move_to_server
+from graft.use_cases.location import Location
+from graft.worker.hosts.caller import CallerEnvironment
+
+
+class ServerClient(Client):
+    """A client for `--server`. Its runs use the server's environment."""
+
+    def __init__(self, location: Location) -> None:
+        super().__init__(*location.servers, **location.client_options())
+        self._location = location
+
+    async def submit(self, operation: Operation) -> None:
+        await check_move_to_server(self, self._location, operation)
+        await super().submit(operation)
+
+
+class SocketClient(Client):
+    """A client of the data directory's owner. By default, it fails at once if nothing is listening.
+
+    Its runs use the caller's environment, and with `for_schedules` so do the runs of its schedules.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        location: Location,
+        caller: CallerEnvironment,
+        notify: Callable[[str], None],
+        *,
+        for_schedules: bool,
+        patience_seconds: float = 0.0,
+    ) -> None:
+        super().__init__(f"unix:{path}", patience_seconds=patience_seconds, namespace=location.namespace)
+        self._environment, self._for_schedules = caller.encode(), for_schedules
+        self._checks = EnvironmentChecks(self, location, caller, notify)
+
+    @contextmanager
+    def _sending(self, environment: bytes) -> Iterator[None]:
+        self._call.environment = environment
+        try:
+            yield
+        finally:
+            self._call.environment = self._environment
+
+    async def start_run(self, start: Start) -> str:
+        if split_app_base(str(start.base)) is not None:  # Its steps have the environment of the app's workers.
+            return await super().start_run(start)
+        await self._checks.check_owner(self, start.plan, str(start.base))
+        run_id = await super().start_run(start)
+        self._checks.report_if_ignored(run_id)
+        return run_id
+
+    async def submit(self, operation: Operation) -> None:
+        async with self._checks.around(operation) as caller:
+            await submit(self._call, operation, caller.encode())  # concurrent calls must not send this environment
+
+    async def deploy(self, request: Deploy, reason: str = "") -> int:
+        with self._sending(self._environment if self._for_schedules else b""):
+            return await super().deploy(request, reason)
+
+    async def set_schedules(
+        self,
+        plan: Plan,
+        schedules: Iterable[DeclaredSchedule],
+        *,
+        base: Path | str = "",
+        retention: RunRetention | None = None,
+    ) -> Sequence[str]:
+        with self._sending(self._environment if self._for_schedules else b""):
+            return await super().set_schedules(plan, schedules, base=base, retention=retention)

@@ -1,0 +1,207 @@
+"""Compiling a flow object in the process that defined it: a script, a notebook, a test or a service."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+import os
+import pickle
+import sys
+import warnings
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from pathlib import Path
+from types import FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+from attrs import evolve
+
+from graft.errors import GraftError
+from graft.plan import Plan, encode
+from graft.plan.corrections import without_corrections
+from graft.syntax_trees import parse_module
+from graft.use_cases.flows.python_flows import flow_builder, inspection, lazy_inspector
+from graft.usercode.by_value.files import targets_in, without_digests
+from graft.usercode.by_value.origins import (
+    extra_root,
+    import_root,
+    is_importable,
+    is_importable_module,
+    names_in,
+    project_file,
+)
+from graft.usercode.source_tracking import is_project_code
+from graft_dsl import Compiled, compile_documents, render_graph
+from graft_dsl.python.builder import build_object
+
+
+def warn_of_reassigned_globals(tasks: Iterable[Any]) -> None:
+    """Warn if a task reads a global whose value here is not the constant that its module assigns."""
+    for task in tasks:
+        for module, name in sorted(set(_imported_globals(task))):
+            file, value = project_file(module), getattr(sys.modules.get(module), name, None)
+            if file is None or callable(value):
+                continue
+            try:
+                constant = _constants(Path(file).read_bytes())[name]
+            except (KeyError, OSError, SyntaxError, ValueError):
+                continue
+            if type(value) is not type(constant) or value != constant:
+                message = (
+                    f"`{module}.{name}` has a different value in this process than in {file}. The task "
+                    f"`{task.__name__}` runs in a worker, which imports that file: pass the value as an argument, "
+                    "or declare the flow with `@app.flow`, since a `graft.App` runs tasks in this process"
+                )
+                warnings.warn(message, RuntimeWarning, stacklevel=1)
+
+
+def _imported_globals(task: Any) -> Iterator[tuple[str, str]]:
+    """Yield (module, name) for the globals of the user's modules that a function and its helpers mention."""
+    functions = [task] if isinstance(task, FunctionType) else []
+    for wrapper in functions:
+        if not isinstance(function := inspect.unwrap(wrapper), FunctionType):
+            continue
+        if is_importable_module(function.__module__) and project_file(function.__module__) is None:
+            continue
+        names, namespaces = names_in(function.__code__), [function.__globals__]
+        for namespace in namespaces:
+            for name in names & namespace.keys():
+                value = namespace[name]
+                if isinstance(value, ModuleType):
+                    if project_file(value.__name__) and all(vars(value) is not seen for seen in namespaces):
+                        namespaces.append(vars(value))
+                elif isinstance(value, FunctionType):
+                    functions += [value] if value not in functions else []
+                elif namespace is not function.__globals__ or is_importable(wrapper):
+                    yield namespace["__name__"], name
+
+
+@lru_cache(maxsize=64)
+def _constants(source: bytes) -> dict[str, Any]:
+    """Return the globals that a module assigns exactly once, to a constant."""
+    tree, constants = parse_module(source), {}
+    bindings = Counter(
+        node.id if isinstance(node, ast.Name) else node.asname or node.name
+        for node in ast.walk(tree)
+        if isinstance(node, ast.alias) or (isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+    )
+    for statement in tree.body:
+        match statement:
+            case ast.Assign([ast.Name(name)], ast.Constant(value)) | ast.AnnAssign(
+                ast.Name(name), _, ast.Constant(value)
+            ):
+                if bindings[name] == 1 and not bindings["*"]:
+                    constants[name] = value
+    return constants
+
+
+if TYPE_CHECKING:
+    from graft.plan.signature import Signature
+    from graft_dsl.python.steps import FlowFunction
+    from graft_dsl.reader.sim_override import SimOverride
+
+_compiled: WeakKeyDictionary[FlowFunction, tuple[object, Compiled]] = WeakKeyDictionary()
+
+
+def compile_object(flow: FlowFunction) -> Compiled:
+    """Compile a flow, and store the tasks that workers cannot import in its directory. Any thread may call this.
+
+    Raises:
+        InvalidFlow: The flow has errors.
+        UsageError: A task cannot be pickled or stored.
+    """
+    if flow.app is not None:
+        return compile_in_process(flow, flow.app.directory, flow.app.target_of)
+    base, tasks = base_of(flow), []
+
+    def target(task: Any) -> str:
+        tasks.append(function := _function(task))
+        if is_importable(function) and extra_root(function.__module__, base) is None:
+            return f"{function.__module__}:{function.__qualname__}"
+        from graft.usercode.by_value.pickling import store_task
+
+        return store_task(task, base)
+
+    compiled = compile_in_process(flow, base, target)
+    warn_of_reassigned_globals(tasks)
+    return compiled
+
+
+def base_of(flow: FlowFunction) -> Path:
+    """Return the import root of the flow's file, or the working directory if it has none or is installed."""
+    namespace = inspect.unwrap(flow.function).__globals__
+    file = namespace.get("__file__")
+    if isinstance(file, str) and os.path.isfile(file) and is_project_code(file):
+        return import_root(file, namespace.get("__package__"))
+    return Path.cwd()
+
+
+def changed_tasks(old: Plan, new: Plan) -> list[str] | None:
+    """Return the by-value tasks whose code or variables differ, or None if the plans also differ otherwise."""
+    before = encode(without_corrections(old)).decode()
+    after = encode(without_corrections(new)).decode()
+    if without_digests(before) != without_digests(after):
+        return None
+    pairs = zip(targets_in(before), targets_in(after), strict=True)
+    return sorted({current.partition(":")[2] for previous, current in pairs if previous != current})
+
+
+def display_data(flow: FlowFunction) -> dict[str, str]:
+    """Return the flow's graph, or its errors, by MIME type. Nothing is pickled or written."""
+    names: list[str] = []
+
+    def target(task: Any) -> str:
+        names.append(name := task.__name__.strip("<>"))
+        return f"task{names.count(name) if names.count(name) > 1 else ''}:{name}"
+
+    try:
+        plan = compile_in_process(flow, base_of(flow), target).plan
+    except GraftError as error:
+        return {"text/plain": str(error)}
+    return {"text/plain": render_graph(plan, "text"), "image/svg+xml": render_graph(plan, "svg")}
+
+
+def _function(task: Any) -> Any:
+    return getattr(task, "__graft_function__", task)
+
+
+def compile_in_process(
+    flow: FlowFunction, base: Path, target_of: Callable[[Any], str], splice: SimOverride | None = None
+) -> Compiled:
+    """Compile a flow, given the function that names its tasks, and optionally a replacement for its `[sim]`."""
+    hooks, functions = inspection(), {}
+
+    @functools.cache
+    def target(task: Any) -> str:
+        functions[name := target_of(task)] = _function(task)
+        return name
+
+    documents = build_object(flow, base, evolve(hooks, target_of=target))
+    trace = base, functions, pickle.dumps(documents), splice
+    if (previous := _compiled.get(flow)) and previous[0] == trace:
+        return previous[1]
+    imported: list[str] = []
+    root = base
+    with lazy_inspector() as inspector:
+
+        def signature(target: str, base: str) -> Signature:
+            if target in functions and Path(base).resolve() == root:
+                return hooks.signature_of(functions[target])
+            imported.append(target)
+            return inspector()(target, base)
+
+        compiled = compile_documents(
+            documents,
+            base,
+            python=signature,
+            flows=flow_builder(inspector),
+            splice=splice,
+            allow_outside=True,
+            pauses_gc=flow.app is None,
+        )
+    if not (imported or compiled.declared.has_other_files):  # it depends on nothing but the trace
+        _compiled[flow] = trace, compiled
+    return compiled

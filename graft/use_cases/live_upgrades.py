@@ -1,0 +1,96 @@
+"""Upgrades of one unfinished async run to a deployed version, for the HTTP API.
+
+The check and the upgrade submit the same `Upgrade` as `graft upgrade`, so its rules and permissions apply to both.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from attrs import frozen
+
+from graft.api.operations import Resume
+from graft.errors import RunConflict
+from graft.plan.apps import split_app_base
+from graft.plan.calls import is_async
+from graft.service.release_moves import MATCHES_HISTORY
+from graft.statuses import FINAL
+from graft.use_cases.analysis.outline import has_async_flow
+from graft.use_cases.analysis.upgrade_files import stale_warning
+from graft.use_cases.analysis.upgrade_preview import describe_upgrade
+from graft.use_cases.recovery import check_upgrade, upgrade_run
+from graft.use_cases.retries import FindStale, Target, read_target
+
+if TYPE_CHECKING:
+    from graft.api.protocol import Service
+    from graft.api.runs import RunView
+
+
+@frozen
+class UpgradeCheck:
+    """The result of replaying a run with a deployed version.
+
+    Attributes:
+        version: The version that was checked. Pass it to the upgrade.
+        release: For an app's run, the release of that version. Otherwise "".
+        verdict: `refused` if the upgrade would be. `unchecked` if it is allowed, but no worker could replay the run.
+        message: The reason for a verdict other than `replays`, such as the call at which the replay diverges.
+        hint: More about a refusal, or "".
+        changes: If only a sub-flow is async, the effect on the other steps, as `graft upgrade` prints it.
+    """
+
+    version: int
+    release: str
+    verdict: Literal["replays", "unchecked", "refused"]
+    message: str = ""
+    hint: str = ""
+    changes: tuple[str, ...] = ()
+
+
+def is_upgradable(run: RunView) -> bool:
+    """Return whether a run has an async flow that can still continue on other code."""
+    return run.status not in (*FINAL, "cancelling") and has_async_flow(run.plan)
+
+
+async def _read(service: Service, run_id: str, version: int, find_stale: FindStale) -> tuple[RunView, Target]:
+    """Return a run and the version to move it to. Raises RunConflict if there is nothing to upgrade."""
+    run = await service.get(run_id, brief=True, summarize=True)
+    if run.status in FINAL:  # An upgrade would reopen it.
+        hint = f"to run it again on another version, use `graft retry {run_id}`"
+        raise RunConflict(f"run {run_id} has already finished: {run.status}", hint=hint)
+    if not is_upgradable(run):
+        problem = "is being cancelled" if run.status == "cancelling" else "has no async flow to replay"
+        raise RunConflict(f"run {run_id} {problem}")
+    if not is_async(run.plan.root):  # The files of every finished step are compared.
+        run = await service.get(run_id)
+    target = await read_target(service, run, version, find_stale)
+    if target is None:
+        raise RunConflict(f"run {run_id} already uses that version")
+    return run, target
+
+
+async def check_live_upgrade(service: Service, run_id: str, version: int, find_stale: FindStale) -> UpgradeCheck:
+    """Replay a run with a version, the current one for 0, without changing the run."""
+    run, target = await _read(service, run_id, version, find_stale)
+    content = target.content
+    _, release = split_app_base(content.base) or ("", "")
+    try:
+        move = await check_upgrade(service, run_id, content.plan, content.base, (), path=None, force=False)
+    except RunConflict as error:
+        message = error.message.removeprefix(f"run {run_id} was not upgraded: ").removeprefix("flow: ")
+        return UpgradeCheck(target.number, release, "refused", message, error.hint or "")
+    if release and not move.endswith(MATCHES_HISTORY):
+        return UpgradeCheck(target.number, release, "unchecked", move)
+    if release or is_async(run.plan.root):
+        return UpgradeCheck(target.number, release, "replays")
+    effects = describe_upgrade(run, content.plan, (), target.stale.reasons)
+    warnings = (stale_warning(change, run_id, "") for change in target.stale.kept)
+    return UpgradeCheck(target.number, release, "replays", changes=(*effects, *warnings))
+
+
+async def submit_live_upgrade(service: Service, run_id: str, version: int, reason: str, find_stale: FindStale) -> None:
+    """Move a run to a version, after replaying it again. An interrupted run is resumed, and a paused one is not."""
+    _, target = await _read(service, run_id, version, find_stale)
+    await upgrade_run(service, run_id, target.content.plan, target.content.base, (), target.stale, reason)
+    if (await service.summary(run_id)).is_interrupted:
+        await service.submit(Resume(run_id))
