@@ -41,6 +41,7 @@ TYPE_CHECKING = False  # importing `typing` would delay the Ctrl-C handler
 if TYPE_CHECKING:
     from graft.api.interaction import PublishedState as PublishedState
     from graft.api.interaction import StreamItem as StreamItem
+    from graft.apps.app import App as App
     from graft.async_flows.api import FlowInfo as FlowInfo
     from graft.async_flows.api import info as info
     from graft.async_flows.api import now as now
@@ -65,7 +66,6 @@ if TYPE_CHECKING:
     from graft.async_flows.scopes import open_nursery as open_nursery
     from graft.client.client import Client as Client
     from graft.errors import RequestRejected as RequestRejected
-    from graft.guest.app import App as App
     from graft.member.server.cluster import Cluster as Cluster
     from graft.member.server.cluster import Factory as Factory
     from graft.sdk.exceptions import RunBlocked as RunBlocked
@@ -136,7 +136,7 @@ _RUN_API = """
     shutdown signal_with_start start
 """
 _MODULES = {
-    "App": "graft.guest.app",
+    "App": "graft.apps.app",
     "Client": "graft.client.client",
     "Cluster": "graft.member.server.cluster",
     "Context": "graft.usercode.context",

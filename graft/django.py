@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from graft.guest import app as guest
+from graft.apps import app as guest
 from graft.usercode import Context
 
 try:
@@ -30,7 +30,7 @@ except ModuleNotFoundError as error:
     raise ModuleNotFoundError("graft.django needs Django: pip install django", name=error.name) from error
 
 if TYPE_CHECKING:
-    from graft.guest.attachment import ReleaseOffer
+    from graft.apps.attachment import ReleaseOffer
 
 __all__ = ["App"]
 

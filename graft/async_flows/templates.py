@@ -75,7 +75,7 @@ class Recorder(Hashable, Protocol):
 
 
 class AppCode(Hashable, Protocol):
-    """The functions of an app, which are found in its own process (`graft.guest.targets`)."""
+    """The functions of an app, which are found in its own process (`graft.apps.targets`)."""
 
     def target_of(self, task: Callable[..., Any]) -> str:
         """Return the name by which the app's workers find a function. Raises UsageError."""

@@ -1,6 +1,6 @@
 """The check of one unfinished run on this member, for `graft check --live` of a flow.
 
-The runs of an app are checked in the process of the command instead (`graft.guest.replay_check`).
+The runs of an app are checked in the process of the command instead (`graft.apps.replay_check`).
 """
 
 from __future__ import annotations

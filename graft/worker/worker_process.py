@@ -1,7 +1,7 @@
 """The relation between a worker and the process in which it runs Python code.
 
 A worker host, or `graft run`, owns its process: it loads code from the flow's directory, and patches the interpreter to
-isolate steps. The worker of an app only borrows one (`graft.guest.process`). The rest of a worker is the same for both.
+isolate steps. The worker of an app only borrows one (`graft.apps.process`). The rest of a worker is the same for both.
 """
 
 from __future__ import annotations

@@ -12,10 +12,10 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from tests.apps.harness import Project, kill_owner
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.make_fixture import pack
 from tests.compatibility.releases import check_out
-from tests.guest.harness import Project, kill_owner
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
 

@@ -11,10 +11,10 @@ import graft
 from graft import __version__
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.stored_runs import query_workers
+from tests.apps.harness import owner_of
 from tests.compatibility.app_runs import EFFECTS, OUTCOMES, Shop
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.releases import FIXTURES, PREVIOUS, extract, open_mixed_fleet
-from tests.guest.harness import owner_of
 from tests.support.matrices import release_except
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 

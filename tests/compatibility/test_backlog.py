@@ -12,8 +12,8 @@ from contextlib import closing
 import pytest
 import trio
 
+from tests.apps.harness import kill_owner, owner_of
 from tests.compatibility.async_histories import python_of
-from tests.guest.harness import kill_owner, owner_of
 from tests.support.backlogs import THIS_TREE, BacklogProject, backlog_size
 from tests.support.waiting import until_sync
 

@@ -11,7 +11,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.guest.harness import Project
+from tests.apps.harness import Project
 from tests.support.terminals import environment
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 

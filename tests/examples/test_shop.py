@@ -9,8 +9,8 @@ from pathlib import Path
 import httpx2
 import pytest
 
+from tests.apps.harness import release_directory
 from tests.examples.helpers import TIMEOUT_SECONDS
-from tests.guest.harness import release_directory
 from tests.support.postgresql import postgresql  # noqa: F401
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync

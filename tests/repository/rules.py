@@ -20,7 +20,7 @@ CODE = (*PACKAGES, "tests", "examples", "fuzz", "docs")
 # Generated, installed, or for users.
 FOREIGN = ("graft/transport/proto/", "graft/web/ui/node_modules/", "dsl/graft_dsl/templates/", "docs/_build/")
 MAY_SLEEP = (
-    "tests/guest/acceptance/shop/",
+    "tests/apps/acceptance/shop/",
     "tests/bench/",
     "tests/chaos/",
     "tests/compatibility/async_project/",

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from graft.client import Start
-from tests.guest.harness import Project
+from tests.apps.harness import Project
 from tests.support.terminals import environment
 from tests.support.waiting import until
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import trio
 
 from graft.api.run_query import RunQuery
+from tests.apps.harness import Project
 from tests.chaos.fleet import poll
-from tests.guest.harness import Project
 from tests.support.backlogs import THIS_TREE
 from tests.support.terminals import environment
 from tests.support.waiting import pause, until

@@ -50,7 +50,7 @@ class PythonStep:
         self.processes: StepProcesses | None = None
         self.is_called = False  # its module has been imported
         self.shares_host = False  # its function was called in a host with `hosts = "shared"`
-        self.guest: object = None  # the `graft.guest.worker.Guest` that runs it, if an app does
+        self.guest: object = None  # the `graft.apps.worker.Guest` that runs it, if an app does
         self.is_debugged = False
         self.is_muted = False  # an async flow is replaying, so its output and log records are discarded
         self.is_finished = False  # the function has returned, or its thread was abandoned

@@ -7,7 +7,7 @@ from graft.engine.backlog import policy
 from graft.service.maintenance.store_space import SpaceMonitor
 from graft.statuses import STORE_FULL
 from graft.storage.space import Level
-from tests.guest.fake_workers import FakeWorkers, order_plan
+from tests.apps.fake_workers import FakeWorkers, order_plan
 from tests.support.servers import open_engine
 from tests.support.waiting import until
 

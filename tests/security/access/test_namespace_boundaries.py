@@ -114,7 +114,7 @@ def requests_for(method, values):
         return [
             pb.ActRequest(act=operation, **pick(attrs.fields_dict(record))) for operation, record in OPERATIONS.items()
         ]
-    if method.name == "Attach":  # it would stay attached; `tests/guest/test_attach.py` covers its namespace
+    if method.name == "Attach":  # it would stay attached; `tests/apps/test_attach.py` covers its namespace
         return [method.request()]
     if method.name == "WaitMany":
         return [method.request(run_ids=[values["run_id"]], log_run_ids=[values["run_id"]])]

@@ -21,7 +21,7 @@ from graft.service.queries import history
 from graft.use_cases.analysis.run_filter import parse_filter
 from graft.use_cases.cooperation.related_runs import resume_related
 from graft.web.routing import all_routes
-from tests.guest.fake_workers import FakeWorkers
+from tests.apps.fake_workers import FakeWorkers
 from tests.support.operation_counts import assert_bounded, count_operations
 from tests.support.waiting import until
 from tests.support.web_api import open_api

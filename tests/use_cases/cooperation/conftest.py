@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.guest.harness import Project
+from tests.apps.harness import Project
 
 
 @pytest.fixture

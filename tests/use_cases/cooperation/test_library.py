@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.guest.harness import owner_of
+from tests.apps.harness import owner_of
 from tests.support.terminals import environment
 from tests.support.waiting import until_sync
 from tests.use_cases.cooperation.steps import RED, edit_flows, kill_at, run, wait_for_file

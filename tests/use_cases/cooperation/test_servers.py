@@ -6,8 +6,8 @@ import signal
 import pytest
 import trio
 
+from tests.apps.harness import kill_owner
 from tests.chaos.fleet import free_port, open_fleet
-from tests.guest.harness import kill_owner
 from tests.support.waiting import until_sync
 from tests.use_cases.cooperation.steps import SEEN, run, wait_for_file
 

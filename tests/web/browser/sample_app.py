@@ -3,7 +3,7 @@
 import signal
 from contextlib import closing, contextmanager
 
-from tests.guest.harness import Project
+from tests.apps.harness import Project
 from tests.support.waiting import until_sync
 from tests.web.browser.samples import wait_for_status
 

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.guest.harness import kill_owner
+from tests.apps.harness import kill_owner
 from tests.support.web_cluster import web_cluster
 from tests.web.browser.harness import PHONE, Ui, check_accessibility, serve_ui, wait_until_loaded
 from tests.web.browser.sample_app import open_shop

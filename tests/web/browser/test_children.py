@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from playwright.sync_api import expect
 
-from tests.guest.harness import Project
+from tests.apps.harness import Project
 from tests.support.waiting import until_sync
 from tests.web.browser.harness import check_accessibility, serve_ui
 from tests.web.browser.run_page import button, confirm, expect_status

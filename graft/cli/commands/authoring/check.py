@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from graft.api.inspection import RunCheck
     from graft.api.protocol import Service
-    from graft.guest.app import App
+    from graft.apps.app import App
     from graft.plan import Plan
     from graft.use_cases.location import Location
     from graft_dsl import Compiled
@@ -85,8 +85,8 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
         codes = [getattr(diagnostic, "code", None) for diagnostic in error.diagnostics]
         if named is None or not named.name or codes not in ([NO_SUCH_FLOW], [RAISED]):
             raise
-        from graft.guest.app import App
-        from graft.guest.loading import load_object, names_django_project
+        from graft.apps.app import App
+        from graft.apps.loading import load_object, names_django_project
 
         # The other process does not set up Django, so it cannot import a module that uses models.
         if not (names_django_project() if codes == [RAISED] else _names_app(named)):
@@ -104,7 +104,7 @@ def _load(target: str, no_python: bool, allow_outside: bool) -> Compiled | App:
 
 
 def _check_tasks(base: Path, module: str) -> list[Diagnostic]:
-    from graft.guest.task_checks import check_imported_tasks  # lazy: a DAG does not need the async runtime
+    from graft.apps.task_checks import check_imported_tasks  # lazy: a DAG does not need the async runtime
 
     return check_imported_tasks(base, module)
 
@@ -116,7 +116,7 @@ def _names_app(target: PythonTarget) -> bool:
 
 
 def _is_app(target: PythonTarget) -> bool:
-    from graft.guest.app import App
+    from graft.apps.app import App
     from graft.usercode.importer import import_module
 
     try:
@@ -158,8 +158,8 @@ def _check_runs(target: str, subject: Compiled | App | None, location: Location)
 
 def _check_app_runs(app: App, location: Location) -> list[RunCheck]:
     """Replay an app's unfinished runs in this process. A data directory is only read, so it needs no owner."""
+    from graft.apps.replay_check import check_app_runs
     from graft.cli.read_session import FLUSH_TIMEOUT_SECONDS, run_async, stored_runs
-    from graft.guest.replay_check import check_app_runs
 
     async def main() -> list[RunCheck]:
         guest = app.guest(None, is_guarded=True)

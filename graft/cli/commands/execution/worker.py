@@ -64,9 +64,9 @@ def command(
     SIGTERM or Ctrl-C waits for the running steps, and then exits with code 0. A second signal cancels them. Either
     way, unfinished runs continue on other workers.
     """
-    from graft.guest.app import parse_drain
-    from graft.guest.loading import load_app, load_object
-    from graft.guest.standalone import make_lifespan, run_worker
+    from graft.apps.app import parse_drain
+    from graft.apps.loading import load_app, load_object
+    from graft.apps.standalone import make_lifespan, run_worker
 
     if max_tasks is not None and processes is None:
         raise UsageError("--max-tasks applies only to child processes", hint="add --processes N")
@@ -92,8 +92,8 @@ def command(
         if drain_seconds is not None:
             app.drain_seconds = drain_seconds
         if processes is not None:
-            from graft.guest.children.messages import Setup
-            from graft.guest.children.pool import PoolOptions
+            from graft.apps.children.messages import Setup
+            from graft.apps.children.pool import PoolOptions
 
             if app.presence.is_entered:
                 hint = "let the worker or its --lifespan enter the app"
@@ -101,7 +101,7 @@ def command(
             setup = Setup(target, lifespan, import_path, app.location, app.release, app._code_digest())
             app.presence.children = PoolOptions(processes, max_tasks, setup, environment, directory, stop_with)
         if probes is not None:
-            from graft.guest.probes import serve_probes
+            from graft.apps.probes import serve_probes
 
             addresses = stack.enter_context(serve_probes(probes, app.presence))
             note(f"serving /livez and /readyz on {', '.join(addresses)}")

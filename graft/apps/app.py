@@ -1,0 +1,312 @@
+"""`graft.App`: flows whose steps run in the processes that declare them.
+
+This module holds the declarations. `presence` has the state of an app that is entered, and `worker_thread` its worker.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from pathlib import Path
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+from graft.apps.presence import Presence
+from graft.apps.releases import default_release, source_digest
+from graft.errors import UsageError
+from graft.plan.apps import app_base, check_app_name, check_release
+from graft.plan.quantities import MAX_DURATION_MS, duration_ms
+from graft.plan.types import parse_duration
+from graft.sdk.arguments import Data, Server
+from graft.sdk.waiters import BLOCKING, EVENT_LOOP, complete
+from graft.use_cases.location import Location, LocationArguments
+from graft_dsl.grammar.names import flow_name
+from graft_dsl.python.app_flows import AppFlowDecorator
+
+if TYPE_CHECKING:
+    from graft.apps.attachment import ReleaseOffer
+    from graft.apps.invocation import AroundStep
+    from graft.apps.process import Guest
+    from graft.apps.targets import Targets
+    from graft.apps.worker_thread import Loop
+    from graft_dsl.python.steps import FlowFunction
+
+DEFAULT_MAX_STEPS: Final = 32
+DEFAULT_DRAIN_SECONDS: Final = 20.0  # Gunicorn and Kubernetes kill a process 30 seconds after asking it to stop.
+
+Wrapper = TypeVar("Wrapper", bound="AroundStep")
+
+
+class App:
+    """A set of flows whose steps run in your own processes.
+
+    A process that enters the app becomes one of its *workers*. Tasks are ordinary calls there, so they see its
+    start-up state, its mocks and its error reporting. Any process can start runs, whether or not it has entered.
+
+    `async with app` runs async tasks on the current asyncio or Trio loop, and `with app` on a background asyncio loop.
+    Other tasks run in threads. Entering registers the flows, and unfinished runs continue. Enter after forking.
+
+    Args:
+        name: Identifies the app in its namespace.
+        data: The data directory. Defaults to `GRAFT_DATA`, or `.graft` in the current directory.
+        server: The members of a cluster to use instead, as `HOST:PORT`. Defaults to `GRAFT_SERVER`.
+        namespace: The namespace of its runs. Defaults to `GRAFT_NAMESPACE`, or `default`.
+        release: A build id, such as a commit hash. Defaults to a digest of the flows' files and Graft's version.
+        max_steps: How many steps each worker runs at a time. Flow functions and waits do not count.
+        drain: How long leaving waits for running steps before it cancels them: seconds, or a duration such as "1m".
+        retention: Which finished runs to keep, for the flows that do not set their own: `{"age": "30d"}`,
+            `{"keep": 10_000}` or both. By default, no run is ever deleted.
+
+    Raises:
+        UsageError: If an argument is invalid.
+
+    Example::
+
+        app = graft.App("shop", release=os.environ.get("GIT_SHA"), retention={"age": "30d"})
+
+
+        @app.flow
+        async def order(cart: Cart) -> str:
+            return await charge(cart)
+
+
+        async with app:
+            receipt = await graft.arun(order, {"cart": cart})
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        data: Data = None,
+        server: Server = None,
+        namespace: str | None = None,
+        release: str | None = None,
+        max_steps: int = DEFAULT_MAX_STEPS,
+        drain: float | str | timedelta = DEFAULT_DRAIN_SECONDS,
+        retention: Mapping[str, int | str | timedelta] | None = None,
+    ) -> None:
+        check_app_name(name)
+        if release is not None:
+            check_release(release)
+        if type(max_steps) is not int or max_steps < 1:
+            raise UsageError(f"`max_steps` must be a positive integer, not {max_steps!r:.80}")
+        self.name = name
+        self.max_steps = max_steps
+        self.drain_seconds = parse_drain(drain)
+        self.location_arguments = LocationArguments(data, server, namespace)
+        self._release = release
+        self._flow_defaults = {} if retention is None else {"retention": _check_retention(retention)}
+        self._flows: dict[str, FlowFunction] = {}
+        self._source_digests: set[bytes] = set()
+        self._directory: Path | None = None
+        self._targets: Targets | None = None
+        self._around_step: list[AroundStep] = []
+        self.presence = Presence(self)
+
+    def __repr__(self) -> str:
+        return f"<graft.App {self.name}>"
+
+    # Declarations
+
+    @property
+    def flow(self) -> AppFlowDecorator:
+        """The decorator that declares a flow of this app. It takes the options of `graft.flow`."""
+        return AppFlowDecorator(self._add_flow, self._flow_defaults)
+
+    def _add_flow(self, flow: FlowFunction) -> None:
+        from graft.use_cases.flows.flow_objects import base_of
+
+        options = flow.options()
+        name = str(options.get("name") or options.get("name_") or flow_name(flow.function.__name__))
+        self._check_not_entered(f"the flow `{name}`")
+        if (other := self._flows.get(name)) is not None:
+            code = other.function.__code__
+            raise UsageError(
+                f"the app {self.name} already has a flow `{name}`, at {code.co_filename}:{code.co_firstlineno}",
+                hint='rename one of them, or use `@app.flow(name="…")`',
+            )
+        flow.app = self
+        self._flows[name] = flow
+        self._targets = None
+        self._source_digests.add(source_digest(flow.function))
+        self._directory = self._directory or base_of(flow)
+
+    def around_step(self, wrapper: Wrapper) -> Wrapper:
+        """Register a function that takes a step's `ctx`, and returns a context manager to enter around its task.
+
+        It is entered where the task runs, so it can manage thread-local state. The first one is the outermost.
+
+        Example::
+
+            @app.around_step
+            @contextmanager
+            def traced(ctx):
+                with tracer.start_as_current_span(ctx.step):
+                    yield
+        """
+        if not callable(wrapper):
+            raise UsageError("`around_step` takes a function that returns a context manager")
+        self._check_not_entered("`around_step`")
+        self._around_step.append(wrapper)
+        return wrapper
+
+    def _check_not_entered(self, subject: str) -> None:
+        if self.presence.is_entered:
+            raise UsageError(
+                f"{subject} is declared after the app {self.name} was entered",
+                hint="import every module that declares part of the app before entering it",
+            )
+
+    @property
+    def flows(self) -> Mapping[str, FlowFunction]:
+        """The app's flows, by name."""
+        return MappingProxyType(self._flows)
+
+    @property
+    def release(self) -> str:
+        """The release that this process has."""
+        return self._release or self._code_digest()
+
+    def _code_digest(self) -> str:
+        """Return a digest of the flows' files, as they were imported, and of Graft's version."""
+        return default_release(self._source_digests)
+
+    @property
+    def directory(self) -> Path:
+        """The directory of commands and relative paths: the import root of the first flow, unless it is installed."""
+        return self._directory or Path.cwd()
+
+    @property
+    def location(self) -> Location:
+        """The data directory or cluster of the app's runs. It does not change while the app is entered."""
+        return self.presence.location()
+
+    # The interface to the worker and to commands
+
+    def target_of(self, task: Callable[..., Any]) -> str:
+        """Return the name by which the app's workers find a function. Raises UsageError if it has none."""
+        from graft.apps.targets import Targets
+
+        self._targets = self._targets or Targets(self._flows)
+        return self._targets.target_of(task)
+
+    def guest(self, loop: Loop, *, is_guarded: bool = False) -> Guest:
+        """Describe this release to a worker that runs async tasks on `loop`."""
+        from graft.apps.process import Guest
+
+        return Guest(
+            self.name,
+            self.release,
+            self.flows,
+            self.directory,
+            loop=loop,
+            around_step=tuple(self._around_step),
+            max_steps=self.max_steps,
+            is_guarded=is_guarded,
+        )
+
+    def offer(self) -> ReleaseOffer:
+        """Compile the flows, and describe this release to a cluster. Raises InvalidFlow or UsageError."""
+        from graft.api.deployments import Deploy
+        from graft.apps.attachment import ReleaseOffer
+        from graft.apps.refusals import check_plan
+        from graft.sdk.loading import compile_app_flow
+
+        if not self._flows:
+            hint = "declare one with `@app.flow`, and import its module before entering the app"
+            raise UsageError(f"the app {self.name} has no flows", hint=hint)
+        base = app_base(self.name, self.release)
+        flows = tuple(
+            Deploy(flow.plan, base, "", flow.schedules, flow.triggers, flow.retention)
+            for flow in map(compile_app_flow, self._flows.values())
+        )
+        for flow in flows:
+            check_plan(flow.plan)
+        return ReleaseOffer(self.name, self.release, flows, self.max_steps, is_named=self._release is not None)
+
+    # Entering
+
+    def __enter__(self) -> Self:
+        complete(self.presence.enter(BLOCKING))
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        complete(self.presence.leave(BLOCKING))
+
+    async def __aenter__(self) -> Self:
+        await self.presence.enter(EVENT_LOOP)
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.presence.leave(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+
+    def testing(self) -> AppTest:
+        """Return a context manager, for `with` or `async with`, that enters the app on a private, temporary engine.
+
+        Inside it, the library's functions use that engine for the app's runs, whatever `data` and `GRAFT_SERVER` are.
+        Schedules do not fire, and I/O in a flow function is an error. The code under test may enter the app again.
+
+        Example::
+
+            with app.testing(), mock.patch("shop.payments.client"):
+                assert graft.run(order, {"cart": cart}) == "paid"
+        """
+        return AppTest(self)
+
+
+class AppTest:
+    """The context manager that `App.testing` returns."""
+
+    def __init__(self, app: App) -> None:
+        self._app = app
+
+    def __enter__(self) -> App:
+        complete(self._app.presence.start_test(BLOCKING))
+        return self._app
+
+    def __exit__(self, *exception: object) -> None:
+        complete(self._app.presence.end_test(BLOCKING))
+
+    async def __aenter__(self) -> App:
+        await self._app.presence.start_test(EVENT_LOOP)
+        return self._app
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._app.presence.end_test(EVENT_LOOP)  # noqa: ASYNC102 - it shields itself
+
+
+def _check_retention(retention: object) -> dict[str, Any]:
+    """Return a copy of a valid policy. Raises UsageError, since the compiler would blame each flow for it."""
+    hint = 'write `retention={"age": "30d"}`, `retention={"keep": 10_000}`, or both keys'
+    if not isinstance(retention, Mapping) or not retention.keys() <= {"age", "keep"}:
+        raise UsageError(f"`retention` must be a dict with `age` or `keep`, not {retention!r:.80}", hint=hint)
+    keep = retention.get("keep", 1)
+    if type(keep) is not int or keep < 1:
+        raise UsageError(f"`retention`: `keep` must be a positive integer, not {keep!r:.80}", hint=hint)
+    if "age" in retention and not _is_positive_duration(age := retention["age"]):
+        raise UsageError(f"`retention`: `age` must be a positive duration with a unit, not {age!r:.80}", hint=hint)
+    return dict(retention)
+
+
+def _is_positive_duration(value: object) -> bool:
+    if isinstance(value, timedelta):
+        return 1 <= value / timedelta(milliseconds=1) <= MAX_DURATION_MS
+    try:
+        return isinstance(value, str) and duration_ms(value) > 0
+    except ValueError:
+        return False
+
+
+def parse_drain(drain: object) -> float:
+    """Return the value of `drain` in seconds. Raises UsageError."""
+    seconds = drain.total_seconds() if isinstance(drain, timedelta) else drain
+    if isinstance(seconds, str):
+        try:
+            seconds = parse_duration(seconds)
+        except ValueError as error:
+            raise UsageError(f"`drain`: {error}") from None
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 <= seconds < math.inf:
+        raise UsageError(f'`drain` must be a number of seconds or a duration such as "30s", not {drain!r:.80}')
+    return float(seconds)

@@ -1,0 +1,147 @@
+"""One call of a step's function, inside the app's `around_step` context managers.
+
+Each manager is entered once, where the function runs. There are two mixed cases:
+
+- An async manager around a `def` function is held open by a task on the app's loop, while the thread continues with a
+  copy of the context variables that it has set.
+- If a `def` function returns an awaitable, as `lambda: client.get(url)` does, its thread waits inside the managers
+  while the loop awaits it.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    contextmanager,
+)
+from contextvars import Context as Variables
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+import outcome
+
+from graft.apps.calls import Call, EventLoop, start_in_thread
+from graft.usercode import Context
+
+AroundStep = Callable[[Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+
+
+class Invocation:
+    """A step's function, which starts at once: on `loop` if it is async, and otherwise in a thread."""
+
+    def __init__(
+        self, function: Callable[[], Any], managers: Sequence[Callable[[], object]], loop: EventLoop, *, is_async: bool
+    ) -> None:
+        self._function = function
+        self._managers = managers
+        self._loop = loop
+        self._is_cancelled = False
+        self._awaiting: Call | None = None  # the call that awaits what a `def` function has returned
+        self.call = loop.start(self._run_on_loop) if is_async else start_in_thread(self._run_in_thread)
+
+    @property
+    def was_interrupted(self) -> bool:
+        """True if a cancellation has kept a part of the function from starting, or was raised in it."""
+        return any(call.was_interrupted or not call.has_started for call in (self.call, self._awaiting) if call)
+
+    def cancel(self, *, waits_for_threads: bool) -> None:
+        """Cancel the async parts of the function. A thread cannot be interrupted."""
+        self._is_cancelled = True
+        self.call.cancel(waits_for_threads=waits_for_threads)
+        if self._awaiting is not None:
+            self._awaiting.cancel(waits_for_threads=waits_for_threads)
+
+    async def _run_on_loop(self) -> Any:
+        async with AsyncExitStack() as stack:
+            for create in self._managers:
+                manager = create()
+                if isinstance(manager, AbstractAsyncContextManager):
+                    await manager.__aenter__()
+                    stack.push_async_exit(partial(_exit_async, manager))
+                else:
+                    _enter(stack, manager)
+            result = self._function()
+            return await result if inspect.isawaitable(result) else result
+
+    def _run_in_thread(self) -> Any:
+        with ExitStack() as stack:
+            for create in self._managers:
+                manager = create()
+                if isinstance(manager, AbstractAsyncContextManager) and not isinstance(manager, AbstractContextManager):
+                    manager = _held_on_loop(manager, self._loop)
+                _enter(stack, manager)
+            result = self._function()
+            return self._await_from_thread(result) if inspect.isawaitable(result) else result
+
+    def _await_from_thread(self, awaitable: Awaitable[Any]) -> Any:
+        call = self._loop.start(lambda: awaitable)
+        self._awaiting = call
+        if self._is_cancelled:
+            call.cancel()
+        call.block()
+        if not call.has_started and inspect.iscoroutine(awaitable):
+            awaitable.close()
+        return _unwrap_late(call)
+
+
+def _unwrap_late(call: Call) -> Any:
+    """Return the result of a call that a running step has made. If it never started, the step still has."""
+    if not call.has_started:
+        raise RuntimeError("the step was stopped, or the app's event loop is closed")
+    return call.result().unwrap()
+
+
+def _enter(stack: ExitStack | AsyncExitStack, manager: object) -> None:
+    """Enter a manager that cannot suppress an exception, since the step would then have no result."""
+    if not isinstance(manager, AbstractContextManager):
+        raise TypeError(
+            f"an `around_step` function returned a {type(manager).__name__}, not a context manager: "
+            "decorate it with `@contextmanager` or `@asynccontextmanager`"
+        )
+    manager.__enter__()
+    stack.push(partial(_exit, manager))
+
+
+def _exit(manager: AbstractContextManager[object], *exception: Any) -> None:
+    manager.__exit__(*exception)
+
+
+async def _exit_async(manager: AbstractAsyncContextManager[object], *exception: Any) -> None:
+    await manager.__aexit__(*exception)
+
+
+@contextmanager
+def _held_on_loop(manager: AbstractAsyncContextManager[object], loop: EventLoop) -> Iterator[None]:
+    """Hold an async manager open, in a task of `loop`, while this thread runs the block."""
+    entered = Future[Variables]()
+    left = Future[outcome.Outcome[None]]()
+
+    async def hold() -> None:
+        async with manager:
+            entered.set_result(copy_context())
+            await loop.wait_for(left)
+            left.result().unwrap()
+
+    call = loop.start(hold)
+    call.block(unless=entered)
+    if not entered.done():
+        _unwrap_late(call)
+    for variable, value in entered.result().items():
+        variable.set(value)
+    try:
+        yield
+    except BaseException as error:
+        left.set_result(outcome.Error(error))
+        raise
+    else:
+        left.set_result(outcome.Value(None))
+    finally:
+        call.block()
+        call.result().unwrap()

@@ -1,0 +1,215 @@
+"""Entering and leaving an app, with `with` or `async with`, for real or in a test.
+
+As in the library, the code is written once, as coroutines that take a `Waiter`.
+
+A test is an outer entry with a private location. If the code under test enters the app too, as a web framework's
+lifespan does, the test's worker is replaced by one on that code's event loop until it leaves.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+from attrs import evolve
+
+from graft.apps.worker_thread import Declarations, Loop, WorkerThread, current_loop
+from graft.errors import UsageError
+from graft.namespaces import validate_namespace
+from graft.sdk.apps import EnteredApp, entered_apps
+from graft.sdk.arguments import resolve_location
+from graft.sdk.calls import post
+from graft.sdk.processes import engines
+from graft.sdk.waiters import BLOCKING, Waiter
+from graft.use_cases.current_namespace import current_namespace
+from graft.use_cases.location import Location
+
+if TYPE_CHECKING:
+    from graft.apps.children.parent import ParentLink
+    from graft.apps.children.pool import PoolOptions
+
+
+class Presence:
+    """The state of one app in this process."""
+
+    def __init__(self, app: Declarations) -> None:
+        self.location_override: Location | None = None  # from the command line
+        self.children: PoolOptions | None = None  # set by `graft worker --processes`
+        self.parent: ParentLink | None = None  # set in each of its children
+        self._app = app
+        self._lock = threading.Lock()
+        self._entry: EnteredApp | None = None  # set while the app is entered or under test
+        self._worker: WorkerThread | None = None
+        self._is_in_block = False  # inside `with app`, as opposed to only `with app.testing()`
+        self._test_loop: Loop = None
+        self._was_entered_by_parent = False
+        _presences.add(self)
+
+    @property
+    def is_entered(self) -> bool:
+        return self._entry is not None
+
+    @property
+    def worker(self) -> WorkerThread | None:
+        return self._worker
+
+    def location(self) -> Location:
+        """Return the location in which the app was entered, or would be. Raises UsageError after a fork."""
+        if self._was_entered_by_parent:
+            raise UsageError(
+                f"the app {self._app.name} was entered before this process was forked, and its worker stayed behind",
+                hint="enter the app after forking, for example in Gunicorn's `post_worker_init` hook",
+            )
+        entry = self._entry
+        return self._configured_location() if entry is None else entry.location
+
+    def _configured_location(self) -> Location:
+        location = self.location_override or resolve_location(*self._app.location_arguments)
+        return location if location.is_remote else evolve(location, data=os.path.abspath(location.data))
+
+    async def enter(self, waiter: Waiter) -> None:
+        """Start a worker, and wait until its release is registered."""
+        with self._lock:
+            if self._is_in_block:
+                hint = "enter it once per process, for example in the lifespan of the web application"
+                raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
+            is_tested = self._entry is not None
+            if not is_tested:
+                self._register(self._configured_location())
+            self._is_in_block = True
+        try:
+            if not is_tested:
+                await self._start_worker(waiter, _loop_for(waiter))
+            elif waiter is not BLOCKING:
+                await self._replace_worker(waiter, current_loop())
+        except BaseException:
+            self._is_in_block = False
+            if not is_tested:
+                self._unregister()
+            raise
+
+    async def leave(self, waiter: Waiter) -> None:
+        """Drain the worker, and wait for it to stop even if the caller is cancelled."""
+        if not self._is_in_block or self._entry is None:
+            return  # This is a fork of the process that entered.
+        if self._entry.location.is_temporary:
+            self._is_in_block = False
+            if waiter is not BLOCKING:
+                await self._replace_worker(waiter, self._test_loop)
+            return
+        try:
+            await self._stop_worker(waiter, self._app.drain_seconds)
+        finally:
+            self._unregister()
+
+    def cancel_steps(self) -> None:
+        """Stop the worker without draining, or cut its drain short. Any thread may call this."""
+        if (worker := self._worker) is not None:
+            worker.request_stop(0)
+
+    async def start_test(self, waiter: Waiter) -> None:
+        """Enter the app in a new temporary directory, which the library's engine process owns."""
+        with self._lock:
+            if self._entry is not None:
+                hint = "enter `app.testing()` first, and only once at a time; the app can be entered inside it"
+                raise UsageError(f"the app {self._app.name} is already entered", hint=hint)
+            namespace = validate_namespace(self._app.location_arguments.namespace or current_namespace())
+            location = Location(tempfile.mkdtemp(prefix="graft-test-"), namespace=namespace, is_temporary=True)
+            self._register(location)
+        self._test_loop = _loop_for(waiter)
+        try:
+            post(location, "ping")  # The engine starts while the worker does.
+            await self._start_worker(waiter, self._test_loop)
+        except BaseException:
+            await self.end_test(waiter)  # noqa: ASYNC102 - it shields itself
+            raise
+
+    async def end_test(self, waiter: Waiter) -> None:
+        """Cancel the running steps, and delete the engine with its runs."""
+        if self._entry is None:
+            return  # This is a fork of the process that entered.
+        location = self._entry.location
+        try:
+            await self._stop_worker(waiter, 0)
+        finally:
+            self._unregister()
+            _discard(location.data)
+
+    def _register(self, location: Location) -> None:
+        self._entry = EnteredApp(self._app.name, location, self._app.flows, self._is_on_loop)
+        self._was_entered_by_parent = False
+        entered_apps.append(self._entry)
+
+    def _unregister(self) -> None:
+        if self._entry is not None:
+            entered_apps.remove(self._entry)
+        self._entry = None
+        self._is_in_block = False
+
+    def _is_on_loop(self) -> bool:
+        worker = self._worker
+        return worker is not None and worker.is_on_loop()
+
+    async def _start_worker(self, waiter: Waiter, loop: Loop) -> None:
+        assert self._entry is not None, "the app is registered first, since a task may start before this returns"
+        self._worker = WorkerThread(self._app, self._entry.location, loop, self.children, self.parent)
+        try:
+            await self._worker.wait_started(waiter)
+        except BaseException:
+            await self._stop_worker(waiter, self._app.drain_seconds)  # noqa: ASYNC102 - it shields itself
+            raise
+
+    async def _stop_worker(self, waiter: Waiter, drain_seconds: float) -> None:
+        if self._worker is not None:
+            try:
+                await self._worker.stop(waiter, drain_seconds)
+            finally:
+                self._worker = None
+
+    async def _replace_worker(self, waiter: Waiter, loop: Loop) -> None:
+        if self._worker is not None and self._worker.loop is loop:
+            return
+        try:
+            await self._stop_worker(waiter, self._app.drain_seconds)
+            await self._start_worker(waiter, loop)
+        except BaseException:
+            # The caller was cancelled, but the test continues and still needs a worker.
+            if self._entry is not None:
+                self._worker = WorkerThread(self._app, self._entry.location, self._test_loop)
+            raise
+
+    def forget_after_fork(self) -> None:
+        """Reset this state in a new child process, which has none of its parent's threads."""
+        self._lock = threading.Lock()
+        self._was_entered_by_parent |= self._entry is not None
+        self._entry = None
+        self._worker = None
+        self._is_in_block = False
+
+
+def _discard(directory: str) -> None:
+    """Delete a test's directory. It is renamed first, so that no waiting call starts another engine in it."""
+    discarded = f"{directory}-discarded"
+    with suppress(OSError):
+        os.rename(directory, discarded)
+    engines.kill(directory)
+    for path in (discarded, directory):
+        shutil.rmtree(path, ignore_errors=True)
+
+
+def _loop_for(waiter: Waiter) -> Loop:
+    return None if waiter is BLOCKING else current_loop()
+
+
+def _forget_after_fork() -> None:
+    for presence in _presences:
+        presence.forget_after_fork()
+
+
+_presences: Final[WeakSet[Presence]] = WeakSet()
+os.register_at_fork(after_in_child=_forget_after_fork)

@@ -1,0 +1,150 @@
+"""`graft check MODULE:APP --live`: the replay of an app's unfinished runs against the code in this process.
+
+The process does not attach as a worker. It reads each history like any client (`graft.service.queries.replays`), and
+gives it to a private worker as a trial. So it registers no release, and nothing that it computes is recorded. The
+worker only ever gets the functions of flows: tasks, undos, checks and hooks are looked up, but never called.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
+from graft.apps.targets import Targets
+from graft.apps.worker import open_guest_worker
+from graft.engine.records import NONE
+from graft.expressions import ProgramCache
+from graft.namespaces import qualify
+from graft.plan import ErrorRecord
+from graft.plan.actions import PythonAction
+from graft.plan.apps import REPLAY, AppRelease
+from graft.plan.codec import decode_node
+from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
+from graft.service.replay_checks import judge_trials
+from graft.storage.blobs import BlobDirectory
+from graft.use_cases.flows.values import download_blob
+from graft.use_cases.live_checks import check_runs, unfinished_app_runs
+from graft.usercode import TargetProblem
+from graft.worker.assignment import Assignment, Outcome
+from graft.worker.page_requests import follow_pages
+from graft.worker.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    from graft.api.protocol import RunReader
+    from graft.apps.process import Guest
+    from graft.worker.worker import Worker
+
+CONCURRENT_RUNS: Final = 8
+"""The number of runs that are checked at a time, which hides the latency of a remote cluster."""
+BATCH_RUNS: Final = 64
+"""The number of runs after which the copies of their large values are deleted."""
+
+
+async def check_app_runs(guest: Guest, reader: RunReader, namespace: str) -> list[RunCheck]:
+    """Return the verdict on each unfinished run of an app. Raises UnknownFlow if the app has never run there."""
+    run_ids = await unfinished_app_runs(reader, guest.app)
+    checks: list[RunCheck] = []
+    with TemporaryDirectory(prefix="graft-check-") as directory:
+        blobs = BlobDirectory(Path(directory, "files"))
+        async with open_guest_worker(guest, WorkerSettings(file_dir=blobs.directory)) as worker:
+            checker = _Checker(guest, worker, reader, namespace, blobs)
+            for start in range(0, len(run_ids), BATCH_RUNS):
+                checks += await check_runs(run_ids[start : start + BATCH_RUNS], checker.check, CONCURRENT_RUNS)
+                blobs.remove(blobs.hashes(), math.inf)
+    return checks
+
+
+class _Checker:
+    """The checks of one command."""
+
+    def __init__(self, guest: Guest, worker: Worker, reader: RunReader, namespace: str, blobs: BlobDirectory) -> None:
+        self._release = AppRelease(guest.app, guest.release)
+        self._targets = Targets(guest.flows)
+        self._worker = worker
+        self._reader = reader
+        self._namespace = namespace
+        self._blobs = blobs
+        # The numbers by which the worker tells trials apart.
+        self._numbers = itertools.count(1)
+
+    async def check(self, run_id: str) -> RunCheck:
+        outline = await self._reader.replay_outline(run_id)
+        if outline.is_finished:
+            return RunCheck(run_id, FINISHED)
+        check = await judge_trials(run_id, outline.scopes, partial(self._replay, run_id, outline.flow))
+        if check.error is None and (error := self._find_unusable(outline.functions)):
+            return RunCheck(run_id, INCOMPATIBLE, error, check.old_branches)
+        return check
+
+    def _find_unusable(self, functions: Sequence[NeededFunction]) -> ErrorRecord | None:
+        """Return the error for the first function that this release lacks, or that rejects its stored arguments."""
+        for needed in functions:
+            node = decode_node(needed.node)
+            action = node.action
+            assert isinstance(action, PythonAction)
+            try:
+                function = self._targets.resolve_action(action, node)
+            except TargetProblem as problem:
+                return ErrorRecord(REPLAY, problem.message, problem.hint, needed.path)
+            names = _argument_names(action)
+            if names is not None and (problems := function.call_problems(dict.fromkeys(names))):
+                return ErrorRecord(REPLAY, problems[0], "\n".join(problems[1:]), needed.path)
+        return None
+
+    async def _replay(self, run_id: str, flow: str, scope: int) -> Outcome:
+        number = next(self._numbers)
+
+        async def activate(start: int) -> Outcome:
+            trial = await self._reader.trial_input(run_id, scope, start)
+            return await self._run_with_values(self._assignment(run_id, flow, number, trial))
+
+        return await follow_pages(activate)
+
+    def _assignment(self, run_id: str, flow: str, number: int, trial: TrialInput) -> Assignment:
+        return Assignment(
+            run_id=qualify(self._namespace, run_id),
+            key=(number, 0, NONE),
+            token=1,
+            attempt=1,
+            path=trial.function.path,
+            node=decode_node(trial.function.node),
+            lookup=decode_stored(trial.variables).__getitem__,
+            secrets={},
+            base=Path(trial.function.directory),
+            idempotency_key="",
+            programs=ProgramCache(),
+            max_result_bytes=MAX_JSON_BYTES,
+            hidden=frozenset(trial.hidden),
+            is_check=True,
+            may_spill=True,
+            app=self._release,
+            flow=flow,
+        )
+
+    async def _run_with_values(self, assignment: Assignment) -> Outcome:
+        """Run an activation, and again after copying each large value that it lacks. Its coroutine continues."""
+        sender, receiver = trio.open_memory_channel[Outcome](1)
+        copied: set[str] = set()
+        while True:
+            self._worker.start(assignment, lambda _, outcome: sender.send_nowait(outcome))
+            outcome = await receiver.receive()
+            if not outcome.lacks or outcome.lacks in copied:
+                return outcome
+            copied.add(outcome.lacks)
+            await download_blob(self._reader, outcome.lacks, self._blobs)
+
+
+def _argument_names(action: PythonAction) -> list[str] | None:
+    """Return the names of a task's stored arguments, or None if an expression computes them."""
+    kind, *entries = action.with_
+    if action.role == "flow" or kind != "dict" or any(name[0] != "const" for name, _ in entries):
+        return None
+    return [name[1] for name, _ in entries]

@@ -1,0 +1,87 @@
+"""A process that does nothing but work for an app: `graft worker`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
+from functools import partial
+from typing import Final, Protocol
+
+from graft.apps.app import App
+from graft.errors import UsageError
+from graft.sdk.apps import describe_location
+
+Lifespan = AbstractContextManager[object] | AbstractAsyncContextManager[object]
+LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
+
+class StopRequests(Protocol):
+    """A source of requests to stop, such as `graft.use_cases.interrupts.Interrupts`."""
+
+    def listen(self, on_first: Callable[[], None], on_second: Callable[[], None]) -> None:
+        """Replace the callbacks for the first and the second request."""
+
+
+def make_lifespan(target: str, value: object, app: App) -> Lifespan:
+    """Return a context manager, given one or a function that returns one. A required parameter gets the app."""
+    # The context managers of `contextlib` are callable too, as decorators.
+    if not _is_context_manager(value) and callable(value):
+        try:
+            inspect.signature(value).bind()
+        except TypeError:
+            value = value(app)
+        else:
+            value = value()
+    if not isinstance(value, (AbstractContextManager, AbstractAsyncContextManager)):
+        if inspect.iscoroutine(value):
+            value.close()
+        hint = "decorate a function that yields once with `contextlib.contextmanager` or `asynccontextmanager`"
+        raise UsageError(f"{target} is not a context manager, and does not return one", hint=hint)
+    return value
+
+
+def _is_context_manager(value: object) -> bool:
+    return isinstance(value, (AbstractContextManager, AbstractAsyncContextManager))
+
+
+def run_worker(app: App, lifespan: Lifespan | None, interrupts: StopRequests, notify: Callable[[str], None]) -> None:
+    """Work until a signal arrives, with async tasks on an asyncio loop in this thread. A second one cancels steps."""
+    with ExitStack() as stack:
+        if not isinstance(lifespan, AbstractAsyncContextManager | None):
+            # Outside the event loop, where frameworks such as Django allow blocking calls.
+            stack.enter_context(lifespan)
+            lifespan = None
+        with suppress(asyncio.CancelledError):
+            asyncio.run(_work(app, lifespan, interrupts, notify))
+
+
+async def _work(
+    app: App,
+    lifespan: AbstractAsyncContextManager[object] | None,
+    interrupts: StopRequests,
+    notify: Callable[[str], None],
+) -> None:
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    assert task is not None, "`asyncio.run` makes a task"
+    stop_requested = asyncio.Event()
+
+    def schedule(callback: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # The loop has closed.
+            loop.call_soon_threadsafe(callback)
+
+    interrupts.listen(partial(schedule, task.cancel), app.presence.cancel_steps)
+    async with AsyncExitStack() as stack:
+        if lifespan is not None:
+            await stack.enter_async_context(lifespan)
+        logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)  # This does nothing if the app has a handler.
+        if not app.presence.is_entered:  # The lifespan of a web application enters it.
+            await stack.enter_async_context(app)
+        # From here on the lifespan must exit normally, since its cleanup may not be in a `finally` block.
+        interrupts.listen(partial(schedule, stop_requested.set), app.presence.cancel_steps)
+        notify(f"working for {app.name}, release {app.release}, at {describe_location(app.location)}")
+        await stop_requested.wait()
+        notify(f"stopping: running steps have {app.drain_seconds:g} s to finish; a second signal cancels them")

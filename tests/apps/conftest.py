@@ -1,0 +1,41 @@
+import os
+import secrets
+
+import pytest
+
+import graft
+from graft.engine.commands import CLUSTER_VERSION, ReclaimAttempt
+from tests.apps.harness import Project, release_directory
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call():
+    """Hide the variable that names the current test, since any change starts another engine process."""
+    os.environ.pop("PYTEST_CURRENT_TEST", None)
+
+
+@pytest.fixture(scope="module")
+def shared_data(tmp_path_factory):
+    """A data directory whose daemon and engine process serve all tests of a module. Their run ids must differ."""
+    data = tmp_path_factory.mktemp("apps") / "data"
+    yield data
+    release_directory(data)
+
+
+@pytest.fixture
+def app(shared_data):
+    """An app without flows. It is a new release of the same app in each test, so it becomes current when entered."""
+    return graft.App("shop", data=shared_data, release=secrets.token_hex(4), drain=600)
+
+
+@pytest.fixture
+def project(tmp_path):
+    project = Project(tmp_path)
+    yield project
+    project.close()
+
+
+@pytest.fixture
+def older_cluster(monkeypatch):
+    """Make the cluster's version too low for reclaims, so that an attempt ends with its stream."""
+    monkeypatch.setattr(ReclaimAttempt, "since_version", CLUSTER_VERSION + 1)

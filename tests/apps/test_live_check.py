@@ -1,0 +1,286 @@
+"""`graft check MODULE:APP --live`, which replays an app's unfinished runs in the checking process."""
+
+import json
+import os
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Annotated
+
+import pytest
+import trio
+
+import graft
+from graft.apps.replay_check import check_app_runs
+from graft.cli.read_session import stored_runs
+from graft.client import Client
+from graft.errors import UnknownFlow, UnknownRun
+from graft.member.embedded.socket import short_path
+from graft.storage import open_reader
+from graft.use_cases.stored_runs import StoredRuns
+from tests.apps.harness import release_directory
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
+
+CALLS = []
+TOKEN = "hunter2-hunter2"
+LARGE = 3 << 20
+
+
+def make_ship(needs_carrier):
+    """Return the task `ship` with one of two signatures."""
+    if needs_carrier:
+
+        @graft.task
+        async def ship(carrier: str) -> None:
+            pass
+
+    else:
+
+        @graft.task
+        async def ship() -> None:
+            pass
+
+    return ship
+
+
+def make_app(data, release="v2", change=""):
+    """Return a release of one app. `change` names its edit."""
+    app = graft.App("shop", data=data, release=release)
+
+    @app.around_step
+    @contextmanager
+    def record(ctx):
+        CALLS.append(ctx)
+        yield
+
+    @graft.task
+    async def refund(item: str) -> None:
+        CALLS.append("refund")
+
+    @graft.task
+    async def pay_back(item: str) -> None:
+        CALLS.append("pay_back")
+
+    @graft.task
+    async def charge(item: str) -> str:
+        return item
+
+    @graft.task
+    async def export(token: str) -> str:
+        return "x" * LARGE
+
+    @graft.task
+    async def alert() -> None:
+        pass
+
+    undo = pay_back if change == "undo" else refund
+    hook = None if change == "hook" else alert
+    ship = make_ship(needs_carrier=change == "signature")
+
+    @graft.flow
+    async def pack(item: str) -> None:
+        await charge(item.upper() if change == "sub-flow" else item)
+        await graft.signal("packed")
+
+    @app.flow
+    async def order(item: str) -> None:
+        if change == "io":
+            os.system("true")  # noqa: ASYNC221
+        if change == "patch" and graft.patched("fraud-check"):
+            await charge("fraud")
+        await charge(item + "!" if change == "arguments" else item).undo(undo, item=item)
+        await pack(item)
+
+    @app.flow(on={"failure": hook} if hook else {})
+    async def report(token: Annotated[str, graft.Param(secret=True)]) -> None:
+        if token != TOKEN:
+            raise ValueError("the secret param has changed")
+        data = await export(token)
+        await charge(str(len(data)))
+        await graft.sleep(7200 if change == "sleep" else 3600)
+
+    if change != "removed":
+
+        @app.flow(concurrency={"limit": 1})
+        async def audit() -> None:
+            await graft.signal("go")
+
+    @app.flow
+    def delivery():
+        gate = graft.signal("go")
+        (ship("dhl") if change == "signature" else ship()).after(gate)
+
+    return app
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory):
+    """A data directory with waiting runs of the release `v1`, and no worker."""
+    data = tmp_path_factory.mktemp("live") / "data"
+    app = make_app(data, "v1")
+    flows = app.flows
+    try:
+        with app:
+            graft.start(flows["order"], {"item": "tea"}, id="order-1")
+            graft.start(flows["order"], {"item": "jam"}, id="order-2")
+            graft.start(flows["report"], {"token": TOKEN}, id="report")
+            graft.start(flows["audit"], id="audit")
+            graft.start(flows["audit"], id="audit-queued")
+            graft.start(flows["delivery"], id="delivery")
+            until_sync(partial(is_settled, data))
+        yield data
+    finally:
+        release_directory(data)
+
+
+def is_settled(data):
+    async def paths(reader: StoredRuns, run_id):
+        with suppress(UnknownRun):  # The daemon has not flushed its start yet.
+            return {event.path for event in await reader.events(run_id) if event.what == "waiting"}
+        return set()
+
+    async def main():
+        expected = {"order-1": "pack/packed", "order-2": "pack/packed", "report": "sleep", "audit": "go"}
+        with stored_runs(str(data)) as reader:
+            return all([path in await paths(reader, run_id) for run_id, path in expected.items()])
+
+    return trio.run(main)
+
+
+def check(data, change="", *, is_remote=False):
+    """Return the verdicts by run id."""
+
+    async def main():
+        guest = make_app(data, change=change).guest(None, is_guarded=True)
+        if is_remote:
+            with short_path(data) as path:
+                async with Client(f"unix:{path}") as client:
+                    return await check_app_runs(guest, client, "default")
+        with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
+            return await check_app_runs(guest, reader, "default")
+
+    return {verdict.run_id: verdict for verdict in trio.run(main)}
+
+
+def problems(verdicts):
+    return {run_id: (verdict.error.node, verdict.error.title) for run_id, verdict in verdicts.items() if verdict.error}
+
+
+def log_length(data):
+    store = open_reader(data)
+    try:
+        return store.bounds().last
+    finally:
+        store.close()
+
+
+def test_a_client_replays_every_run_with_its_secrets_and_large_values(data):
+    with make_app(data, "v1"):
+        verdicts = check(data, is_remote=True)
+    assert {run_id: verdict.verdict for run_id, verdict in verdicts.items()} == {
+        "order-1": "replayed",
+        "order-2": "replayed",
+        "report": "replayed",
+        "audit": "replayed",
+        "audit-queued": "replayed",
+        "delivery": "no_history",
+    }
+
+
+def test_a_directory_without_an_owner_is_only_read(data):
+    release_directory(data)
+    CALLS.clear()
+    files = {path: path.stat().st_size for path in data.rglob("*")}
+    entries = log_length(data)
+    verdicts = check(data)
+    assert (len(verdicts), problems(verdicts), CALLS) == (6, {}, [])
+    assert log_length(data) == entries
+    assert {path: path.stat().st_size for path in data.rglob("*")} == files
+
+
+@pytest.mark.parametrize(
+    ("change", "run_ids", "path", "text"),
+    [
+        ("arguments", ["order-1", "order-2"], "flow", "does not match its history"),
+        ("sub-flow", ["order-1", "order-2"], "pack/flow", "does not match its history"),
+        ("io", ["order-1", "order-2"], "flow", "start a subprocess"),
+        ("undo", ["order-1", "order-2"], "charge.undo", "no function `make_app.locals.refund`"),
+        ("hook", ["report"], "on.failure", "no function `make_app.locals.alert`"),
+        ("signature", ["delivery"], "ship", "requires `carrier`"),
+        ("removed", ["audit", "audit-queued"], "flow", "no flow `audit`"),
+    ],
+)
+def test_an_edit_that_would_park_runs_is_found(data, change, run_ids, path, text):
+    found = problems(check(data, change))
+    assert sorted(found) == run_ids
+    for node, title in found.values():
+        assert node == path
+        assert text in title
+
+
+def test_a_history_is_read_in_pages(data, monkeypatch):
+    monkeypatch.setattr("graft.engine.driver.activations.MAX_BATCH", 1)
+    assert sorted(problems(check(data, "sub-flow"))) == ["order-1", "order-2"]
+
+
+def test_a_changed_sleep_would_not_park_a_run(data):
+    assert problems(check(data, "sleep")) == {}
+
+
+def test_the_runs_that_need_an_old_branch_are_named(data):
+    verdicts = check(data, "patch")
+    assert problems(verdicts) == {}
+    assert {run_id: verdict.old_branches for run_id, verdict in verdicts.items() if verdict.old_branches} == {
+        "order-1": ("fraud-check",),
+        "order-2": ("fraud-check",),
+    }
+
+
+def test_another_namespace_has_no_such_app(data):
+    with stored_runs(str(data), namespace="other") as reader, pytest.raises(UnknownFlow, match="has never run"):
+        trio.run(check_app_runs, make_app(data).guest(None), reader, "other")
+
+
+SHOP = """
+import graft
+
+print("importing")
+app = graft.App("shop")
+
+@graft.task
+async def charge(item: str) -> str:
+    return item
+
+@app.flow
+async def order(item: str) -> None:
+    print("replaying")
+    if graft.patched("{patch}"):
+        pass
+    await charge({argument})
+    await graft.signal("go")
+"""
+
+
+@pytest.mark.slow
+def test_the_command_reports_problems_and_old_branches(project):
+    project.write("shop.py", SHOP.format(patch="first", argument="item"))
+    code, out, err = project.graft("check", "shop:app", "--live")
+    assert (code, out) == (2, "shop:app: order: ok, async flow\n")
+    assert ".graft" in err
+    assert not project.data.exists()
+
+    project.worker("shop:app")
+    for item in ("tea", "jam"):
+        assert project.graft("run", "order", "--id", item, "--item", item)[0] == 3
+    project.write("shop.py", SHOP.format(patch="second", argument="item[:3].replace('jam', 'ham')"))
+    code, out, _ = project.graft("check", "shop:app", "--live")
+    lines = out.splitlines()
+    assert (code, lines[1]) == (1, "1 run cannot continue with this code: jam")
+    assert lines[-2:] == [
+        "1 run still needs the old branch of graft.patched('second')",
+        "shop:app: 2 unfinished runs: 1 replayed, 1 cannot continue with this code",
+    ]
+
+    project.write("shop.py", SHOP.format(patch="second", argument="item"))
+    code, out, _ = project.graft("check", "shop:app", "--live", "--json")
+    report = json.loads(out)
+    assert (code, report["counts"]["replayed"], report["old_branches"]) == (0, 2, {"second": 2})
