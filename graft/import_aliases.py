@@ -18,9 +18,11 @@ from importlib.machinery import ModuleSpec
 from types import CodeType, FunctionType, ModuleType
 
 MOVED = {
+    "graft.app": "graft.use_cases",
     "graft.blobs": "graft.storage.blobs",
     "graft.discovery": "graft.member.discovery",
     "graft.environments": "graft.usercode.environments",
+    "graft.guest": "graft.apps",
     "graft.raft_driver": "graft.raft.driver",
     "graft.sdk.daemon": "graft.use_cases.daemon",
     "graft.sdk.library": "graft.sdk",

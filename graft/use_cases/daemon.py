@@ -1,7 +1,7 @@
 """The background process that `graft COMMAND --detach`, or the worker of an app, starts.
 
-Its command line is `python -m graft.use_cases.daemon DIRECTORY LOCK COMMAND`. LOCK is an inherited file descriptor whose lock
-prevents other commands from spawning a second daemon during start-up.
+Its command line is `python -m graft.use_cases.daemon DIRECTORY LOCK COMMAND`. LOCK is an inherited file descriptor
+whose lock prevents other commands from spawning a second daemon during start-up.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The critical path of a run: the chain of steps that determined its duration.
 
 The search starts at the last step to finish and repeatedly moves to the dependency that finished last, descending into
-groups, maps, loops and sub-flows. The links partition the run's duration. `graft.use_cases.analysis.time_spent` breaks each
-link down by activity.
+groups, maps, loops and sub-flows. The links partition the run's duration. `graft.use_cases.analysis.time_spent` breaks
+each link down by activity.
 """
 
 from __future__ import annotations

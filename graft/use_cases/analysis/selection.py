@@ -1,7 +1,7 @@
 """Partial runs: `--up-to NODE`, and `--from NODE` and `--only NODE`, which reuse the results of an earlier run.
 
-All reused results come from a single run (`graft.use_cases.analysis.previous_run`). The nodes that produced them, their code
-and any required output files must be unchanged.
+All reused results come from a single run (`graft.use_cases.analysis.previous_run`). The nodes that produced them, their
+code and any required output files must be unchanged.
 
 NODE is a top-level node, because groups, sub-flows and maps run as a whole. The exception is a map with `each_key`:
 `--from` can name one item, such as `pick[ord_7]`, and the other results are matched by key, not by position.
