@@ -18,6 +18,12 @@ from graft.plan.added_nodes import MAX_LEVELS, MAX_NODES
 
 DUPLICATE: Final = "a step with its idempotency key was already added"
 
+ADDITION_LIMIT_RULES: Final = 4
+"""The rules from which a step that adds too many nodes fails normally and does not update the shared state."""
+
+ADDED_KEY_RULES: Final = 9
+"""The rules from which an idempotency key is added once among the descendants of a step."""
+
 
 def decode_added(s: State, step: Step, command: AttemptSettled) -> PlanGraph | None:
     """Return the plan added by a successful attempt, if its node has `expands` and it is not being cancelled."""
@@ -50,7 +56,7 @@ def claim_keys(s: State, scope: Scope) -> list[int]:
     """
     graph, run = s.graph_of(scope), s.runs[scope.run]
     keys = {ordinal: key for ordinal in graph.body if (key := graph.nodes[ordinal].key)}
-    if s.meta.rules < 9 or not keys:
+    if s.meta.rules < ADDED_KEY_RULES or not keys:
         return []
     owner = outer = scope
     while outer.parent_scope != NONE:

@@ -96,6 +96,21 @@ Failing it would undo the caller's steps."""
 SET_ASIDE_RULES: Final = 11
 """The rules from which the signals that a function sets aside are recorded as discarded."""
 
+HISTORY_VERSION_RULES: Final = 10
+"""The rules from which a new history records its version."""
+
+FLOW_WARNING_RULES: Final = 10
+"""The rules from which the function of an async flow keeps its warning as the reason of its success."""
+
+CALL_DETAIL_RULES: Final = 10
+"""The rules from which a call records the details by which a retry keeps those that succeeded after the failure."""
+
+CONVERSION_RULES: Final = 10
+"""The rules from which the value that a message was converted to is recorded."""
+
+LATE_CALL_RULES: Final = 10
+"""The rules from which a call whose timeout is zero expires without starting."""
+
 
 def history_of(scope: Scope) -> History:
     """Return the history of a scope that is known to be an async flow."""
@@ -143,7 +158,7 @@ def start_epoch(s: State, scope: Scope, history: History, journal: Journal, entr
 
 def start_entry(s: State) -> Entry:
     """Return the first entry of a new history, with the latest version that every member can replay."""
-    if s.meta.rules < 10:
+    if s.meta.rules < HISTORY_VERSION_RULES:
         return Entry("start", 0, s.meta.clock)
     return Entry("start", HISTORY_VERSION, s.meta.clock)
 
@@ -250,7 +265,7 @@ def _record_return(s: State, scope: Scope, step: Step, command: AttemptSettled, 
     if activation.restarts:
         s.write("values", value_key(scope.run, scope.no, NONE, ARGUMENTS), command.value)
         reason = RESTARTED
-    elif s.meta.rules >= 10 and command.reason.startswith(WARNING_PREFIX):
+    elif s.meta.rules >= FLOW_WARNING_RULES and command.reason.startswith(WARNING_PREFIX):
         reason = command.reason
     steps.finish(s, step, "succeeded", reason, value=command.value)
 
@@ -415,7 +430,7 @@ def _start_call(s: State, scope: Scope, new: NewCall, removed: _RemovedCalls) ->
     """
     journal = s.journal_of(scope)
     call = new.call
-    if s.meta.rules < 10:
+    if s.meta.rules < CALL_DETAIL_RULES:
         # An older member drops these fields, and all members must retry alike.
         call = replace(call, unwinds=None, python=0, drew_at=0, names=())
 
@@ -521,7 +536,7 @@ def _start_step(s: State, scope: Scope, step: Step, superseded: Iterable[int]) -
 
 def _forget_conversion(s: State, key: StepKey) -> None:
     """Delete the value that the message of a wait was converted to, because the wait starts again or is removed."""
-    if s.meta.rules >= 10:
+    if s.meta.rules >= CONVERSION_RULES:
         s.write("values", value_key(*key, CONVERTED), None)
 
 
@@ -543,7 +558,12 @@ def set_kept(s: State, scope: Scope, ordinal: int, *, is_kept: bool) -> None:
 def _is_too_late(s: State, step: Step) -> bool:
     """Return whether a call has no time left to start in. A wait still starts, since its answer may be buffered."""
     node = s.node_of(step)
-    if s.meta.rules < 10 or isinstance(node.action, WaitAction) or step.may_have_effect or step.child != NONE:
+    if (
+        s.meta.rules < LATE_CALL_RULES
+        or isinstance(node.action, WaitAction)
+        or step.may_have_effect
+        or step.child != NONE
+    ):
         return False
     return node.timeout_ms == 0 or node.total_timeout_ms == 0
 

@@ -297,7 +297,7 @@ class Engine:
         for ordinal, results in command.reused_items:
             s.write_value(run.no, 0, ordinal, REUSED_ITEMS, results)
         admission.start(s, run, command, overlap)
-        if s.meta.rules >= 10:
+        if s.meta.rules >= key_choice.KEY_CHOICE_RULES:
             key_choice.require(s, run)
         if (first := command.first_signal) is not None:
             message = AnswerWait(

@@ -14,9 +14,12 @@ from graft.plan import ErrorRecord
 
 _MARK: Final = "#"
 
+ERROR_LOCATION_RULES: Final = 6
+"""The rules from which the engine's own errors name their step."""
+
 
 def step_error(s: State, step: Step, type: str, title: str) -> ErrorRecord:
-    if s.meta.rules < 6:
+    if s.meta.rules < ERROR_LOCATION_RULES:
         return ErrorRecord(type, title)
     return ErrorRecord(type, title, node=f"{_MARK}{step.scope}/{step.ordinal}", attempt=step.attempt)
 

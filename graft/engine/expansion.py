@@ -11,7 +11,7 @@ add different nodes.
 from __future__ import annotations
 
 from graft.engine import steps
-from graft.engine.additions import check_limits, count_nodes
+from graft.engine.additions import ADDITION_LIMIT_RULES, check_limits, count_nodes
 from graft.engine.commands import AttemptSettled
 from graft.engine.graph import PlanGraph
 from graft.engine.records import ADDED, NONE, PARAMS, Scope, Step
@@ -26,7 +26,7 @@ def start_added(s: State, item: tuple[Step, AttemptSettled, PlanGraph]) -> None:
     assert step.status == "running", f"{step} adds nodes but is not running"
     assert command.adds is not None, f"{step} adds nothing"
     assert command.value is not None, f"{step} adds nodes but has no result"
-    if s.meta.rules < 4 and (error := check_limits(s, step, graph)) is not None:
+    if s.meta.rules < ADDITION_LIMIT_RULES and (error := check_limits(s, step, graph)) is not None:
         steps.finish(s, step, "failed", f"{error.type}: {error.title}", error=error)
         return
     run = s.run_of(step)

@@ -78,9 +78,9 @@ def _suspect_run(s: State, run: int, command: ForceFailover) -> None:
     for member in sorted({step.member for step in live} - {""}):
         members.lose_attempts(s, member, run)
     pause_suspect_saga(s, s.runs[run], is_restore=command.is_restore)
-    if command.is_restore or s.meta.rules >= 9:
+    if command.is_restore or s.meta.rules >= answers.SUSPENDED_TIMEOUT_RULES:
         answers.suspend_timeouts(s, run)
-    if command.is_restore or s.meta.rules >= 10:
+    if command.is_restore or s.meta.rules >= key_choice.KEY_CHOICE_RULES:
         key_choice.require(s, s.runs[run])
 
 

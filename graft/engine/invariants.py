@@ -16,6 +16,7 @@ from graft.engine.graph import ELSEWHERE, Requirements
 from graft.engine.items import ends_batch
 from graft.engine.limits import step_timeout
 from graft.engine.operations import answers, key_choice, releases
+from graft.engine.operations.expiry import OLD_HISTORY_RULES
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step, attempt_marker
 from graft.engine.scheduler.concurrency import is_held_by_caller
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
@@ -494,7 +495,9 @@ def only_old_histories_expire(s: State) -> None:
     for run in s.runs.values():
         assert 0 <= run.expired_histories <= run.old_histories, f"{run} has expired a history that is not old"
         assert not run.logs_expired_at or run.expired_histories, f"the logs of {run} have expired without a history"
-        assert not run.old_histories or s.meta.rules >= 10, f"{run} has recorded a history that older members lack"
+        assert not run.old_histories or s.meta.rules >= OLD_HISTORY_RULES, (
+            f"{run} has recorded a history that older members lack"
+        )
 
 
 def releases_match_slots(s: State) -> None:

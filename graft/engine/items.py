@@ -8,16 +8,24 @@ computed `timeout`.
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.engine.records import Scope, Step
 from graft.engine.state import State
 
 BATCH = 1000
 """Items per batch. This affects replay, so only the simulator may change it."""
 
+ITEM_BATCH_RULES: Final = 7
+"""The rules from which a wide map creates its items in batches."""
+
+PLAIN_COUNT_RULES: Final = 7
+"""The rules from which a map counts its plain successes."""
+
 
 def is_held_back(s: State, scope: Scope) -> bool:
     """Return whether a map must wait for the last item of its batch to get a slot."""
-    if scope.created % BATCH or scope.slots or s.meta.rules < 7:
+    if scope.created % BATCH or scope.slots or s.meta.rules < ITEM_BATCH_RULES:
         return False
     last = s.step_in(scope, scope.created - 1)
     return (
@@ -43,6 +51,6 @@ def count_plain(s: State, scope: Scope, step: Step, change: int) -> None:
 
     The count lets readers of a wide map stop once they have found all other items.
     """
-    if scope.kind == "map" and step.is_plain and s.meta.rules >= 7:
+    if scope.kind == "map" and step.is_plain and s.meta.rules >= PLAIN_COUNT_RULES:
         s.edit(scope)
         scope.plain = max(0, scope.plain + change)

@@ -29,6 +29,9 @@ DETACHED: Final = "detached"  # an outcome: the member cannot track the job, whi
 UNCONFIRMED: Final = "executor.unconfirmed"  # the error of an uncertain step; it never reaches `retry` or `catch`
 MAX_DETACHMENTS: Final = 10  # before the step becomes uncertain
 
+PREEMPTION_RULES: Final = 9
+"""The rules from which a preempted job restarts, unless the flow handles the preemption."""
+
 
 def start(s: State, step: Step, executor: str) -> None:
     """Give a new attempt its job key.
@@ -66,7 +69,9 @@ def step_of(s: State, job: JobRecord) -> Step | None:
 
 def is_preemption(s: State, error: ErrorRecord) -> bool:
     """Return whether a job was taken off its machine. Flows rely on a deleted Pod having the type of a failed job."""
-    return s.meta.rules >= 9 and (error.type == PREEMPTED or (error.type == JOB_FAILED and POD_DELETED in error.title))
+    return s.meta.rules >= PREEMPTION_RULES and (
+        error.type == PREEMPTED or (error.type == JOB_FAILED and POD_DELETED in error.title)
+    )
 
 
 def is_unhandled_preemption(s: State, step: Step, error: ErrorRecord) -> bool:

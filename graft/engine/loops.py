@@ -7,6 +7,8 @@ regardless of how many came before. The loop's result is read from its last iter
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.engine import errors, steps
 from graft.engine.limits import scope_limit
 from graft.engine.records import Scope, Step
@@ -14,6 +16,9 @@ from graft.engine.state import State
 from graft.plan import Repeat
 from graft.plan.computed_limits import REPEAT_EVERY, REPEAT_MAX
 from graft.statuses import BAD, BETWEEN_ITERATIONS
+
+ITERATION_TIMEOUT_RULES: Final = 6
+"""The rules from which a delayed iteration keeps its `queue_timeout`."""
 
 
 def start(s: State, scope: Scope) -> None:
@@ -47,7 +52,7 @@ def end_delay(s: State, step: Step) -> None:
     s.edit(step)
     step.due = 0
     steps.become_ready(s, step)
-    if s.meta.rules < 6:
+    if s.meta.rules < ITERATION_TIMEOUT_RULES:
         step.due = 0  # old rules also cleared the `queue_timeout`
 
 

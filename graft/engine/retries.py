@@ -26,6 +26,15 @@ INTERRUPTED: Final = ErrorRecord("cancelled", "it was cancelled while it was run
 
 SHORTAGE = "shortage"  # error type: the machine lacked the resources to start an attempt
 
+UNUSABLE_RESULT_RULES: Final = 8
+"""The rules from which an attempt with an unusable result has had its effect, and is not retried."""
+
+UNSTARTED_JOB_RULES: Final = 9
+"""The rules from which a job that never started has had no effect."""
+
+GATEWAY_ERROR_RULES: Final = 6
+"""The rules from which a gateway error leaves the effect of a request uncertain."""
+
 
 def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
     """Return the first catch that matches every leaf of `error`."""
@@ -37,12 +46,23 @@ def find_catch(catches: tuple[Catch, ...], error: ErrorRecord) -> Catch | None:
 
 def may_have_happened(status: str, error: ErrorRecord | None, rules: int) -> bool:
     """Return whether an unsuccessful attempt may still have had its effect."""
-    if error is not None and (error.type in (SHORTAGE, NO_WORKER) or (error.type == UNUSABLE_RESULT and rules < 8)):
+    if error is not None and (
+        error.type in (SHORTAGE, NO_WORKER) or (error.type == UNUSABLE_RESULT and rules < UNUSABLE_RESULT_RULES)
+    ):
         return False
-    if rules >= 9 and error is not None and error.type in EXECUTOR_ERRORS and error.title.startswith(JOB_NEVER_STARTED):
+    if (
+        rules >= UNSTARTED_JOB_RULES
+        and error is not None
+        and error.type in EXECUTOR_ERRORS
+        and error.title.startswith(JOB_NEVER_STARTED)
+    ):
         return False
     if status == "failed":
-        return error is not None and not is_definite(error.type) and (rules >= 6 or error.type not in GATEWAY_ERRORS)
+        return (
+            error is not None
+            and not is_definite(error.type)
+            and (rules >= GATEWAY_ERROR_RULES or error.type not in GATEWAY_ERRORS)
+        )
     return status in ("lost", "timed_out", "cancelled")
 
 
@@ -53,7 +73,7 @@ def check_delay_ms(node: Node) -> int:
 
 def may_retry(retry: Retry | None, attempt: int, error: ErrorRecord, rules: int) -> bool:
     """Return whether to retry after attempt number `attempt` (from 1) failed with `error`."""
-    if retry is None or attempt >= retry.attempts or (error.type == UNUSABLE_RESULT and rules >= 8):
+    if retry is None or attempt >= retry.attempts or (error.type == UNUSABLE_RESULT and rules >= UNUSABLE_RESULT_RULES):
         return False
     return is_retryable(retry, error)
 

@@ -122,6 +122,31 @@ MAX_ERRORS: Final = 16  # errors stored in full; the failure count stays exact
 HOOKS: Final = {"succeeded": "success", "failed": "failure", "timed_out": "failure"}  # by final status
 FINALLY_MS: Final = 10 * 60_000  # the deadline of a scope's `finally`
 
+TOLERATED_COUNT_RULES: Final = 9
+"""The rules from which a run counts its tolerated failures."""
+
+FINALLY_HANDLER_RULES: Final = 6
+"""The rules from which `catch`, `on_failure` and `ends` apply in `finally`."""
+
+FINALLY_DEADLINE_RULES: Final = 6
+"""The rules from which the successors of a timed-out `finally` step get a new deadline."""
+
+HANDLER_ORDER_RULES: Final = 3
+"""The rules from which a step that has caught a failure still waits for its `after` steps."""
+
+LATE_TIMEOUT_RULES: Final = 3
+"""The rules from which a scope that is being cancelled ignores its timeout."""
+
+ERROR_TYPE_RULES: Final = 3
+"""The rules from which a scope stores errors of new types beyond `MAX_ERRORS`."""
+
+CONTAINED_ERROR_RULES: Final = 3
+"""The rules from which a scope's error excludes contained failures."""
+
+LATE_FAILURE_RULES: Final = 3
+"""The rules from which a failure during cancellation is listed after the timeout that caused it, and counts in a
+map."""
+
 
 def run_agenda(s: State) -> None:
     """Process the agenda until it is empty."""
@@ -296,7 +321,7 @@ def _child_finished(s: State, step: Step) -> None:
         loops.iteration_finished(s, scope, step)
     else:
         _node_finished(s, scope, step)
-    if step.status in BAD and scope.kind != "loop" and scope.of == NONE and s.meta.rules >= 9:
+    if step.status in BAD and scope.kind != "loop" and scope.of == NONE and s.meta.rules >= TOLERATED_COUNT_RULES:
         continues = scope.status == "running" or scope.outcome == "succeeded"
         is_deferred = bool(scope.deferred_failure) and deferred_failures.is_uncaught(step)
         set_tolerated(s, step, is_tolerated=continues and not is_deferred)
@@ -344,10 +369,10 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
 def _node_finished(s: State, scope: Scope, step: Step) -> None:
     """Handle the end of a step in a body. `catch` and `on_failure` come first: they decide if the scope fails."""
     if scope.status == "finalising":
-        caught = _contain(s, scope, step) if s.meta.rules >= 6 else None
+        caught = _contain(s, scope, step) if s.meta.rules >= FINALLY_HANDLER_RULES else None
         _finally_step_finished(s, scope, step)
         notify(s, scope, step, caught)
-        if scope.open and not scope.deadline and s.meta.rules >= 6:
+        if scope.open and not scope.deadline and s.meta.rules >= FINALLY_DEADLINE_RULES:
             _limit_finally(s, scope)  # successors of a timed-out step get a new deadline
     elif scope.status == "running":
         caught = _contain(s, scope, step)
@@ -402,7 +427,7 @@ def _finally_step_finished(s: State, scope: Scope, step: Step) -> None:
     if is_failure:
         step.contained = True
         _append_error(scope, step.error or errors.step_error(s, step, step.status, step.reason))
-    ends_it = s.meta.rules >= 6 and s.node_of(step).ends == "failed" and step.status != "skipped"
+    ends_it = s.meta.rules >= FINALLY_HANDLER_RULES and s.node_of(step).ends == "failed" and step.status != "skipped"
     if (is_failure or ends_it) and scope.outcome == "succeeded":
         scope.outcome, scope.reason = "failed", FINALLY_FAILED
 
@@ -472,7 +497,7 @@ def _evaluate(s: State, scope: Scope, target: Step, *, is_caught: bool) -> None:
         if is_caught:
             target.reason = CAUGHT
         if target.reason == CAUGHT:
-            if target.afters == graph.afters[i] or s.meta.rules < 3:
+            if target.afters == graph.afters[i] or s.meta.rules < HANDLER_ORDER_RULES:
                 steps.become_ready(s, target)
         elif target.catches == graph.catches[i]:
             steps.finish(s, target, "skipped", NOTHING_CAUGHT)
@@ -581,7 +606,7 @@ def time_out(s: State, scope: Scope) -> None:
     if scope.status == "finalising" or (scope.status == "cancelling" and scope.history is not None):
         for step in s.live_children(scope):
             cancel_step(s, step, FINALLY_TIMEOUT, "timed_out")
-    elif scope.status != "cancelling" or s.meta.rules < 3:
+    elif scope.status != "cancelling" or s.meta.rules < LATE_TIMEOUT_RULES:
         clear_contained(s, scope)
         _append_error(scope, errors.scope_error(s, scope, "timeout", "the deadline of the scope was over"))
         fail(s, scope, "timed_out", TIMEOUT)
@@ -749,7 +774,7 @@ def record_error(s: State, scope: Scope, error: ErrorRecord) -> None:
     """Add an error to the group. Beyond `MAX_ERRORS`, store only new types, which `catch` needs."""
     if len(scope.errors) < MAX_ERRORS:
         scope.errors = (*scope.errors, error)
-    elif s.meta.rules >= 3 and _has_new_type(scope, error):
+    elif s.meta.rules >= ERROR_TYPE_RULES and _has_new_type(scope, error):
         scope.errors = (*scope.errors, evolve(error, detail=""))
 
 
@@ -772,13 +797,13 @@ def record_late_failure(s: State, scope: Scope, step: Step) -> None:
     deferred = deferred_failures.inside(s, step)
     if step.error is None or (step.status == "timed_out" and not deferred):
         return
-    if s.meta.rules >= 3 and scope.kind == "body" and s.node_of(step).on_failure == "continue":
+    if s.meta.rules >= CONTAINED_ERROR_RULES and scope.kind == "body" and s.node_of(step).on_failure == "continue":
         return
-    if s.meta.rules >= 3 and scope.outcome == "timed_out" and not scope.errors:
+    if s.meta.rules >= LATE_FAILURE_RULES and scope.outcome == "timed_out" and not scope.errors:
         scope.errors = (errors.scope_error(s, scope, "timeout", steps.TIMEOUT_TITLE),)  # the root cause comes first
     record_error(s, scope, step.error)
     scope.deferred_failure = scope.deferred_failure or deferred
-    if s.meta.rules >= 3 and scope.kind == "map":
+    if s.meta.rules >= LATE_FAILURE_RULES and scope.kind == "map":
         scope.failed += 1
         if scope.outcome == "failed":
             scope.reason = describe_failed_items(scope)
@@ -790,14 +815,14 @@ def describe_failed_items(scope: Scope) -> str:
 
 def fails_scope(s: State, handler: Node) -> bool:
     """Return whether a failure caught by `handler` also fails the scope."""
-    return handler.ends == "failed" or s.meta.rules < 3
+    return handler.ends == "failed" or s.meta.rules < CONTAINED_ERROR_RULES
 
 
 def clear_contained(s: State, scope: Scope) -> None:
     """Clear contained errors before a scope is cancelled or times out, since they are not the cause."""
     if scope.deferred_failure:
         return
-    if s.meta.rules >= 3 and scope.errors and scope.status in ("running", "concluding"):
+    if s.meta.rules >= CONTAINED_ERROR_RULES and scope.errors and scope.status in ("running", "concluding"):
         s.edit(scope)
         scope.errors = ()
 

@@ -105,6 +105,9 @@ _Named = TypeVar("_Named", bound=NamedRecord)
 _Key = TypeVar("_Key")
 _Item = TypeVar("_Item")
 
+PAUSED_TIME_RULES: Final = 6
+"""The rules from which a timeout that starts during a pause is not extended by it."""
+
 
 class IllegalTransition(AssertionError):
     """A transition missing from `graft.engine.lifecycle`, which indicates an engine bug."""
@@ -593,7 +596,7 @@ class State:
     def time_of(self, run_no: int) -> int:
         """Return the engine time for a run's new deadlines. It is frozen during a pause, since resuming shifts them."""
         run = self.runs[run_no]
-        return run.paused_at if run.paused and self.meta.rules >= 6 else self.meta.now
+        return run.paused_at if run.paused and self.meta.rules >= PAUSED_TIME_RULES else self.meta.now
 
     def set_timer(self, when: int, run: int, scope: int, ordinal: int) -> None:
         assert when > 0, "0 means that there is no timer"

@@ -62,7 +62,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from graft.engine import batches, errors, items, jobs, possible_effects, shared_state, suspects, threads
-from graft.engine.additions import check_limits, decode_added
+from graft.engine.additions import ADDITION_LIMIT_RULES, check_limits, decode_added
 from graft.engine.commands import AttemptSettled, Decision
 from graft.engine.effects import CancelAttempt, Decide, StartAttempt
 from graft.engine.graph import (
@@ -173,6 +173,15 @@ LOST_WORKER_RULES: Final = 11
 An attempt whose child process has died counts as ended, since its worker has seen that."""
 
 LOST: Final = ErrorRecord("lost_member", "the member that ran it was lost")
+
+HOST_LOSS_RULES: Final = 10
+"""The rules from which the loss of a worker host is reported as such."""
+
+UNCERTAIN_PARK_RULES: Final = 6
+"""The rules from which an uncertain step that exceeds `max_lost` parks with its own error."""
+
+PARKED_TIMEOUT_RULES: Final = 6
+"""The rules from which a parked step is exempt from `total_timeout`."""
 
 
 def key_of(step: Step) -> StepKey:
@@ -690,7 +699,11 @@ def _awaits_verdict(step: Step, node: Node, command: AttemptSettled) -> bool:
 def _apply_state_update(s: State, step: Step, update: bytes, graph: PlanGraph | None) -> ErrorRecord | None:
     """Apply a successful step's state update, or return an error if it or the added nodes exceed a limit."""
     step.state_update, step.update_number = b"", 0
-    if graph is not None and s.meta.rules >= 4 and (error := check_limits(s, step, graph)) is not None:
+    if (
+        graph is not None
+        and s.meta.rules >= ADDITION_LIMIT_RULES
+        and (error := check_limits(s, step, graph)) is not None
+    ):
         return error
     step.state_update = update
     if update and (error := shared_state.apply_update(s, step)) is not None:
@@ -777,7 +790,7 @@ def refund(s: State, step: Step, reason: str) -> None:
 
 def _is_host_loss(s: State, error: ErrorRecord) -> bool:
     """Return whether an attempt was lost with its worker host, while its member kept running."""
-    return s.meta.rules >= 10 and error.type == LOST_MEMBER and error.title.startswith(HOST_LOST)
+    return s.meta.rules >= HOST_LOSS_RULES and error.type == LOST_MEMBER and error.title.startswith(HOST_LOST)
 
 
 def _loss_reason(s: State, error: ErrorRecord | None) -> str:
@@ -790,7 +803,7 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
     """Return the error and the reason for parking a step that exceeded `max_lost`."""
     if error is not None and error.type == SHORTAGE:
         return error, f"{step.lost} times too little for it"
-    if error is not None and step.status == "uncertain" and s.meta.rules >= 6:
+    if error is not None and step.status == "uncertain" and s.meta.rules >= UNCERTAIN_PARK_RULES:
         return error, f"{step.lost} attempts were cut off before it happened"
     if error is not None and jobs.is_preemption(s, error):
         return error, f"its job was preempted {step.lost} times"
@@ -802,7 +815,7 @@ def _park_reason(s: State, step: Step, error: ErrorRecord | None) -> tuple[Error
 def park(s: State, step: Step, reason: str) -> None:
     """Park a step until a user intervenes, without a deadline."""
     s.move(step, "park", reason)
-    if s.meta.rules >= 6:
+    if s.meta.rules >= PARKED_TIMEOUT_RULES:
         step.deadline = 0
     s.call_hook("give_up", s.run_of(step), step)
 
@@ -813,7 +826,7 @@ def renew(s: State, step: Step, reason: str) -> None:
     s.edit(step)
     step.attempt = step.lost = 0
     step.error = None
-    if s.meta.rules >= 6:
+    if s.meta.rules >= PARKED_TIMEOUT_RULES:
         start_total_timeout(s, step, s.node_of(step))
     enqueue(s, step, reason)
 

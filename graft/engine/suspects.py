@@ -21,6 +21,9 @@ JOB_MAY_RUN: Final = "a job of the old primary may still be running, so the nega
 MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 FAILOVER_SHIFT: Final = 52  # a fencing token holds the number of forced failovers above this bit
 
+RETAINED_PAUSE_RULES: Final = 9
+"""The rules from which a flow that a forced failover paused stays paused when its schedules or triggers change."""
+
 
 def is_suspect(s: State, run: Run) -> bool:
     """Return whether the old primary may have run more of `run` than the state shows."""
@@ -40,7 +43,7 @@ def retain_pause(s: State, flow: str) -> str:
     The flow is remembered until `ResumeFirings`, since the change may remove every record that carries the pause.
     """
     meta = s.meta
-    if meta.rules < 9 or not meta.failovers:
+    if meta.rules < RETAINED_PAUSE_RULES or not meta.failovers:
         return ""
     if flow not in meta.paused_flows and (
         any(schedule.flow == flow and schedule.paused == PAUSED for schedule in s.schedules.values())

@@ -8,6 +8,7 @@ it succeeds.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from graft.engine import steps, uncertainty
 from graft.engine.graph import is_task
@@ -16,6 +17,12 @@ from graft.engine.state import State
 from graft.plan.calls import is_function
 from graft.plan.computed_limits import attached_limits
 from graft.statuses import FINALLY_FAILED, NOTHING_TO_UNDO, REUSED
+
+UNDO_CACHE_RULES: Final = 8
+"""The rules from which only pure steps are cached under a sub-flow's undo."""
+
+REUSED_RESULT_RULES: Final = 8
+"""The rules from which a reused result is not undone."""
 
 
 def start(s: State, scope: Scope, *, is_restart: bool = False) -> bool:
@@ -92,7 +99,7 @@ def _needs_undo(s: State, scope: Scope, step: Step, *, is_own: bool) -> bool:
 
 def is_reused(s: State, step: Step) -> bool:
     """Return whether the step's result was copied from another run. Only that run may undo its effect."""
-    return step.reason == REUSED and s.meta.rules >= 8
+    return step.reason == REUSED and s.meta.rules >= REUSED_RESULT_RULES
 
 
 def is_under_undo(s: State, step: Step) -> bool:

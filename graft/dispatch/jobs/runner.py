@@ -32,6 +32,7 @@ from graft.engine.commands import ForgetJobs, JobReport, ReportJobs
 from graft.engine.driver.attempts import JobAttempt
 from graft.engine.driver.host import Host
 from graft.engine.driver.state.bounded_cache import LruCache
+from graft.engine.jobs import PREEMPTION_RULES
 from graft.engine.records import HOUR_MS, JobRecord
 from graft.engine.retries import SHORTAGE
 from graft.engine.scheduler.placement import has_executor
@@ -408,7 +409,7 @@ class ExternalRunner:
             if verdict is None and not task.attempt.may_run:  # never submitted, so there is nothing to confirm
                 return _never_started(task)
             verdict = verdict or await self._cancel_job(key, session)
-            is_restartable = verdict.error_type == PREEMPTED and self._host.engine.state.meta.rules >= 9
+            is_restartable = verdict.error_type == PREEMPTED and self._host.engine.state.meta.rules >= PREEMPTION_RULES
             if is_restartable and (not verdict.started or _may_overlap(assignment.node)):
                 verdict = evolve(verdict, kind="failed")  # even if its machine has not confirmed the end
             # A job that provably never ran is reported as uncertain first, so that the outage is noticed.

@@ -73,6 +73,9 @@ from graft.plan.spilled import decode_stored
 _NAME: Final = re.compile(r"[^\W\d][\w-]*")
 _encode: Final = msgspec.json.Encoder().encode
 
+PATCH_RULES: Final = 10
+"""The rules from which the answers of `graft.patched` are recorded."""
+
 
 def page_variable(page: JournalPage) -> dict[str, Any]:
     """Return a page as the value of the variable `JOURNAL`.
@@ -123,7 +126,7 @@ class JournalReader:
             offers_details=True,
             run_id=run.id,
             flow=unqualified(run.name),
-            supports_patches=self._values.rules >= 10,
+            supports_patches=self._values.rules >= PATCH_RULES,
             patches=dict(journal.patches),
             handled=journal.handled(history),
             may_park=may_park(self._scope, self._values.rules),
@@ -341,7 +344,7 @@ class Activations:
         """Raise ValueError unless the answers of `graft.patched` can be added to the journal."""
         if not activation.patches:
             return
-        if self._values.rules < 10 or len(journal.patches) + len(activation.patches) > MAX_PATCHES:
+        if self._values.rules < PATCH_RULES or len(journal.patches) + len(activation.patches) > MAX_PATCHES:
             raise ValueError("it has more patches than the cluster can store")
         for patch in activation.patches:
             if not PATCH_NAME.fullmatch(patch.name) or patch.name in journal.patches:

@@ -49,6 +49,27 @@ TOO_LATE: Final = "the answer came too late: the step has timed out"
 CLOSED: Final = "its flow has closed that signal"
 TOO_MANY: Final = f"{MAX_BUFFERED} answers are kept for it already, and nothing has taken them"
 
+CONTESTED_SIGNAL_RULES: Final = 10
+"""The rules from which a run records a warning if several of its flows wait for the same signal at once."""
+
+EXPIRED_WAIT_RULES: Final = 10
+"""The rules from which a wait that starts with no time left expires at once."""
+
+SUSPENDED_TIMEOUT_RULES: Final = 9
+"""The rules from which a forced failover suspends the timeouts of waits, so that lost answers can be repeated."""
+
+STALE_ANSWER_RULES: Final = 8
+"""The rules from which retries and upgrades drop stale buffered answers."""
+
+HELD_SIGNAL_RULES: Final = 10
+"""The rules from which a wait that expires takes a signal that was held back for it."""
+
+OVERDUE_TIMER_RULES: Final = 8
+"""The rules from which overdue timers fire before an answer is accepted."""
+
+SIGNAL_TYPE_RULES: Final = 10
+"""The rules from which a wait that is not in the run's plan has its signal checked by a decision."""
+
 
 def action_of(s: State, step: Step) -> WaitAction:
     action = s.node_of(step).action
@@ -91,13 +112,13 @@ def start_wait(s: State, item: tuple[Step, Decision]) -> None:
     s.listen(step)
     if not action.signal:
         s.call_hook("waiting", run, step)
-    elif s.meta.rules >= 10 and not run.contested_signal:
+    elif s.meta.rules >= CONTESTED_SIGNAL_RULES and not run.contested_signal:
         _warn_if_contested(s, run, step, action.signal)
     if is_continued:
         _continue_timeout(s, step)
     else:
         _start_timeout(s, step)
-    if s.meta.rules >= 10 and 0 < step.wake <= s.meta.wall:
+    if s.meta.rules >= EXPIRED_WAIT_RULES and 0 < step.wake <= s.meta.wall:
         s.agenda.append((steps.EXPIRE, step))
 
 
@@ -135,7 +156,7 @@ def _set_aside(s: State, step: Step, description: str) -> None:
 
 def _start_timeout(s: State, step: Step) -> None:
     limit = step_timeout(s, step)
-    is_in_review = s.meta.rules >= 9 and s.run_of(step).pause_note == suspects.MAY_BE_UNDONE
+    is_in_review = s.meta.rules >= SUSPENDED_TIMEOUT_RULES and s.run_of(step).pause_note == suspects.MAY_BE_UNDONE
     if limit is not None and not is_in_review:
         s.edit(step)
         step.wake = s.meta.wall + limit
@@ -152,7 +173,7 @@ def suspend_timeouts(s: State, run: int) -> None:
 
 def restart_timeouts(s: State, run: int) -> None:
     """Start the suspended timeouts of a run again, unless it is paused."""
-    if s.meta.rules >= 9 and s.meta.failovers and not s.runs[run].paused:
+    if s.meta.rules >= SUSPENDED_TIMEOUT_RULES and s.meta.failovers and not s.runs[run].paused:
         for step in s.steps_of_run(run):
             if step.awaits_answer and not step.wake:
                 _start_timeout(s, step)
@@ -177,7 +198,7 @@ def _continue_timeout(s: State, step: Step) -> None:
     """Set the timeout of a wait, counted from when it started."""
     limit = step_timeout(s, step)
     s.edit(step)
-    if s.meta.rules >= 9 and s.meta.failovers and step.started_wall <= s.meta.failover_at:
+    if s.meta.rules >= SUSPENDED_TIMEOUT_RULES and s.meta.failovers and step.started_wall <= s.meta.failover_at:
         step.wake = 0  # counted from its start, the new timeout could expire before a lost answer is repeated
         _start_timeout(s, step)
         return
@@ -188,7 +209,7 @@ def _continue_timeout(s: State, step: Step) -> None:
 
 def drop_early(s: State, run: Run, is_stale: Callable[[BufferedAnswer], bool]) -> None:
     """Drop stale buffered answers."""
-    if s.meta.rules >= 8 and run.buffered_answers:
+    if s.meta.rules >= STALE_ANSWER_RULES and run.buffered_answers:
         s.edit(run)
         run.buffered_answers = tuple(answer for answer in run.buffered_answers if not is_stale(answer))
 
@@ -208,7 +229,7 @@ def expire(s: State, step: Step) -> None:
 def time_out(s: State, step: Step) -> None:
     """Apply `on_timeout` to an expired wait, unless a signal that came in time is being held back for it."""
     action, node = action_of(s, step), s.node_of(step)
-    if s.meta.rules >= 10 and (held := _held_signal(s, step, action.signal)) is not None:
+    if s.meta.rules >= HELD_SIGNAL_RULES and (held := _held_signal(s, step, action.signal)) is not None:
         if key_choice.needs_choice(s, step, held):
             key_choice.withhold(s, step, held)
             s.edit(step)
@@ -254,7 +275,7 @@ def is_duplicate(s: State, command: AnswerWait) -> bool:
 def overdue_timer(s: State, command: AnswerWait) -> tuple[Timer, bool] | None:
     """Return an overdue timer that ends the wait which would take this answer, and whether it is on wall time."""
     run, step = command.run, waiting_step(s, command)
-    if step is None or s.meta.rules < 8:
+    if step is None or s.meta.rules < OVERDUE_TIMER_RULES:
         return None
     if 0 < step.wake <= s.meta.wall:
         return (step.wake, *steps.key_of(step)), True
@@ -385,7 +406,7 @@ def _deliver_buffered(s: State, step: Step, answer: BufferedAnswer) -> None:
 def _needs_type_check(s: State, step: Step) -> bool:
     """Return whether a step waits for a signal of a type that neither the service nor an async flow has checked."""
     scope = s.scope_of(step)
-    if s.meta.rules < 10 or not scope.source or scope.history is not None:
+    if s.meta.rules < SIGNAL_TYPE_RULES or not scope.source or scope.history is not None:
         return False
     return bool(action_of(s, step).signal) and s.node_of(step).returns not in (None, "any")
 

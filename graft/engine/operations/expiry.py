@@ -42,6 +42,9 @@ from graft.statuses import FINAL
 
 EXPIRED: Final = b""  # no JSON is empty
 
+OLD_HISTORY_RULES: Final = 10
+"""The rules from which a restart records what it leaves behind, so that this can expire."""
+
 
 class OldHistory(msgspec.Struct, frozen=True, array_like=True):
     """A history of an async flow whose steps have been deleted.
@@ -73,7 +76,7 @@ class OldHistory(msgspec.Struct, frozen=True, array_like=True):
 
 def record_old_history(s: State, scope: Scope, deleted: Sequence[Step]) -> None:
     """List what belonged to the steps that a restart has just deleted. All the run's steps must be in memory."""
-    if s.meta.rules < 10:
+    if s.meta.rules < OLD_HISTORY_RULES:
         return
     assert scope.history is not None, f"{scope} is not an async flow"
     run = s.run_of(scope)

@@ -7,6 +7,7 @@ cannot read results, so waking only makes the step `ready`. The leader then ends
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from graft.engine import batches, steps
 from graft.engine.backlog import moves
@@ -14,6 +15,9 @@ from graft.engine.effects import Announced
 from graft.engine.records import NONE, REOPEN_TOPIC, ClosedSignal, Run, Step
 from graft.engine.scheduler.wait_index import peer_group
 from graft.engine.state import State
+
+REQUEST_CHANGE_RULES: Final = 10
+"""The rules from which a run counts the changes to the outcomes of its requests."""
 
 
 def wake(s: State, run: Run, topics: Iterable[int] | None = None) -> None:
@@ -38,7 +42,7 @@ def wake_step(s: State, step: Step) -> None:
 
 def requests_changed(s: State, run: Run, numbers: Iterable[int] | None = None) -> None:
     """Wake the senders of requests whose outcome may have changed: those with these numbers, or all."""
-    if s.meta.rules < 10 or not run.has_requests:
+    if s.meta.rules < REQUEST_CHANGE_RULES or not run.has_requests:
         return
     s.edit(run)
     run.replies += 1

@@ -21,13 +21,28 @@ from graft.engine.operations.rewind import ending_position, is_cleanup, later_re
 from graft.engine.records import NONE, OUT, UNDO, ClosedSignal, Run, Scope, Step, run_key, value_key
 from graft.engine.registries import aliases
 from graft.engine.scheduler import admission, affinity, fairness, shared_pools
-from graft.engine.scheduler.concurrency import reserve_keys
+from graft.engine.scheduler.concurrency import CALL_KEY_RULES, reserve_keys
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL, REOPENED
 
 UNSTARTED_RULES: Final = 11
 """The rules from which a retry starts the function of an async run that was cancelled while it was queued."""
+
+GENERATION_PAUSE_RULES: Final = 2
+"""The rules from which the time between generations counts as a pause."""
+
+REOPENED_RACE_RULES: Final = 7
+"""The rules from which a scope that lost a race competes again after a retry."""
+
+REOPEN_LIMIT_RULES: Final = 3
+"""The rules from which concurrency limits apply to the steps that a retry reopens."""
+
+REPEATED_FINALLY_RULES: Final = 3
+"""The rules from which a retry repeats the `finally` steps that succeeded."""
+
+RENEWED_TIMEOUT_RULES: Final = 3
+"""The rules from which a retry renews the timeouts of the scopes that it reopens."""
 
 
 def retry(s: State, command: RetryRun) -> str | None:
@@ -83,7 +98,7 @@ def next_generation(
     assert not run.paused, f"the finished {run} is paused"
     s.edit(run)
     run.generation += 1
-    if s.meta.rules >= 2:
+    if s.meta.rules >= GENERATION_PAUSE_RULES:
         run.pauses = (*run.pauses, (run.ended_wall, max(run.ended_wall, s.meta.clock)))[-MAX_PAUSES:]
     run.error, run.ended_wall, run.out = None, 0, 0
     run.dismissed = ""
@@ -103,7 +118,7 @@ def next_generation(
     peer_waits.reopen_signals(s, run, lambda closed: is_removed(s, run, closed))
     shared_state.rebuild(s, run)
     pause_suspect_saga(s, run)
-    if s.meta.rules >= 10:
+    if s.meta.rules >= key_choice.KEY_CHOICE_RULES:
         key_choice.require(s, run)
     return rerun.cleanups
 
@@ -284,13 +299,13 @@ def _reopen_inside(s: State, step: Step, rerun: RerunSet) -> None:
     """Reopen a child scope, and cancel it if its step has already lost a race to a retained one."""
     child = s.scopes[step.run, step.child]
     _reopen(s, child, rerun)
-    if step.status == "cancelling" and s.meta.rules >= 7:
+    if step.status == "cancelling" and s.meta.rules >= REOPENED_RACE_RULES:
         scopes.fail(s, child, step.ending, step.reason)
 
 
 def _has_to_wait(s: State, scope: Scope, step: Step) -> bool:
     """Return whether a concurrency limit prevents reopening a step, which then restarts later."""
-    if s.meta.rules < 3:
+    if s.meta.rules < REOPEN_LIMIT_RULES:
         return False
     is_full = scope.kind == "map" and 0 < scope.slots <= scope.open
     return is_full or not reserve_keys(s, step, Counter())
@@ -303,7 +318,7 @@ def _select_reruns(s: State, scope: Scope, children: dict[int, Step], rerun: Rer
     forced |= {i for i in changed if children[i].child == NONE}  # reused from another run
     opened = rerun.opened.get(scope.no, set()) | changed
     finals = set(graph.finals) if scope.kind == "body" else set[int]()
-    if s.meta.rules >= 3:
+    if s.meta.rules >= REPEATED_FINALLY_RULES:
         forced = forced | finals  # `finally` runs in full in every generation
     unfinished = {i for i, step in children.items() if step.status != "succeeded" and step.reason != DUPLICATE}
     partial = {i for i in unfinished | opened if i in children and _can_reopen(s, children[i], rerun)} - forced
@@ -331,7 +346,7 @@ def _can_reopen(s: State, step: Step, rerun: RerunSet) -> bool:
 
 def can_reopen_call(s: State, step: Step, rerun: RerunSet, reserved_keys: Counter[str]) -> bool:
     """Return whether a call can continue. If earlier calls need its key, the flow makes it again, and it waits."""
-    return _can_reopen(s, step, rerun) and (s.meta.rules < 10 or reserve_keys(s, step, reserved_keys))
+    return _can_reopen(s, step, rerun) and (s.meta.rules < CALL_KEY_RULES or reserve_keys(s, step, reserved_keys))
 
 
 def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False) -> bool:
@@ -374,7 +389,7 @@ def reset_step(s: State, step: Step, rerun: RerunSet, *, is_undone: bool = False
 def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     step.error, step.ended_wall, step.ending, step.contained = None, 0, "", False
     scopes.set_tolerated(s, step, is_tolerated=False)
-    if s.meta.rules >= 7:
+    if s.meta.rules >= REOPENED_RACE_RULES:
         step.neutral = False  # the race that it lost is run again
     step.holds_key = bool(step.concurrency_key)
     for key in step.keys:
@@ -383,7 +398,7 @@ def _reopen_step(s: State, scope: Scope, step: Step) -> None:
     s.children[scope.run, scope.no][step.ordinal] = None
     scope.open += 1
     total_ms = s.node_of(step).total_timeout_ms
-    if total_ms is not None and s.meta.rules >= 3 and s.level_of(step) == 0:
+    if total_ms is not None and s.meta.rules >= RENEWED_TIMEOUT_RULES and s.level_of(step) == 0:
         step.deadline = s.meta.now + total_ms
         s.set_timer(step.deadline, *steps.key_of(step))
 
@@ -399,7 +414,7 @@ def _resume_body(s: State, scope: Scope, children: dict[int, Step], live: set[in
     graph = s.graph_of(scope)
     retained = sorted(children.keys() - live)
     scope.remaining = len(graph.body) - len(retained)
-    timeout_ms = scopes.timeout_of(s, scope) if s.meta.rules >= 3 else graph.block.timeout_ms
+    timeout_ms = scopes.timeout_of(s, scope) if s.meta.rules >= RENEWED_TIMEOUT_RULES else graph.block.timeout_ms
     if timeout_ms is not None:
         scope.deadline = s.meta.now + timeout_ms
         s.set_timer(scope.deadline, scope.run, scope.no, NONE)

@@ -10,11 +10,16 @@ Every async flow counts as a saga. Its history does not show what it will call l
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.engine import scopes, suspects
 from graft.engine.operations import answers, pause, pause_start
 from graft.engine.records import Run
 from graft.engine.state import State
 from graft.statuses import MANUAL
+
+ASYNC_REVIEW_RULES: Final = 10
+"""The rules from which a suspect async run is paused for review, even if it has called no task with an undo."""
 
 
 def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
@@ -26,13 +31,13 @@ def pause_suspect_saga(s: State, run: Run, *, is_restore: bool = False) -> None:
         if run.paused:
             pause.unpause(s, run)  # some pauses end automatically
         pause_start.pause(s, run, MANUAL, MANUAL, note=suspects.MAY_BE_UNDONE)
-        if s.meta.rules >= 9:
+        if s.meta.rules >= answers.SUSPENDED_TIMEOUT_RULES:
             answers.suspend_timeouts(s, run.no)
 
 
 def _may_compensate(s: State, run: Run, *, is_restore: bool) -> bool:
     root = s.scopes[run.no, 0]
-    if root.history is not None and (is_restore or s.meta.rules >= 10):
+    if root.history is not None and (is_restore or s.meta.rules >= ASYNC_REVIEW_RULES):
         return True
     # In a plan, an async flow that has not started and an async sub-flow count as undoable.
     return bool(s.graph_of(root).undoable)

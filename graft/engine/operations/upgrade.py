@@ -37,6 +37,9 @@ KIND_CHANGED: Final = "a flow of the run has changed between `def` and `async de
 VALIDATORS_CHANGED: Final = "an async flow has gained a param that Python code validates: start a new run"
 ORDINALS_CHANGED: Final = "the plan was made for a run that had another one"
 
+UPGRADED_WAIT_RULES: Final = 8
+"""The rules from which an upgrade renews the timeouts of waits."""
+
 
 def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     """Upgrade a run, or return a rejection reason. The plan stays unchanged if attempts must stop first."""
@@ -107,7 +110,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
             calls.replay(s, scope)
     answers.carry_over_approvals(s, run)
     for step, limit in waits:
-        if step.awaits_answer and s.meta.rules >= 8:
+        if step.awaits_answer and s.meta.rules >= UPGRADED_WAIT_RULES:
             answers.renew_timeout(s, step, limit)
     if below:
         shared_state.rebuild(s, run)

@@ -18,7 +18,7 @@ from attrs import frozen
 from graft.engine.commands import AttemptSettled, ForgetResults
 from graft.engine.records import RESULTS, VERSION, Meta, Step, digest, run_key
 from graft.engine.state import State
-from graft.engine.undo import is_under_undo
+from graft.engine.undo import UNDO_CACHE_RULES, is_under_undo
 from graft.ids import KeyParts
 
 NO_RUN: Final = run_key(0)
@@ -102,7 +102,7 @@ def key_to_replace(s: State, command: AttemptSettled) -> bytes | None:
 def store_result(s: State, step: Step, command: AttemptSettled, old_rows: Sequence[Row]) -> None:
     """Cache an attempt's result, replacing the rows in `old_rows`."""
     cache, value = s.node_of(step).cache, command.value
-    if cache is None or value is None or (s.meta.rules >= 8 and is_under_undo(s, step)):
+    if cache is None or value is None or (s.meta.rules >= UNDO_CACHE_RULES and is_under_undo(s, step)):
         return
     node, now = s.name_of(step), s.meta.wall
     replaced, digests = [decode_result(data) for _, _, data in old_rows], dict(command.dependencies)

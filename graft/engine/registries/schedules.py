@@ -42,6 +42,9 @@ OVERLAPS: Final[dict[str, Concurrency]] = {
     "cancel_running": Concurrency(when_full="cancel_running"),
 }
 
+INHERITED_PAUSE_RULES: Final = 9
+"""The rules from which a schedule inherits the pause of one that it replaces."""
+
 
 def declare(s: State, command: SetSchedules) -> str | None:
     plan = s.plans[command.plan].plan
@@ -55,7 +58,7 @@ def declare(s: State, command: SetSchedules) -> str | None:
     removed = [stored for name, stored in sorted(s.schedules.items()) if stored.flow == flow and name not in names]
     added = {name: declared for name, declared in zip(names, declarations, strict=True) if name not in s.schedules}
     recovery_pause = suspects.retain_pause(s, flow)
-    pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= 9 else {}
+    pauses = _transfer_pauses(s, flow, removed, added) if s.meta.rules >= INHERITED_PAUSE_RULES else {}
     for stored in removed:
         s.delete(stored)
     for name, declared, rule in zip(names, declarations, command.schedules, strict=True):

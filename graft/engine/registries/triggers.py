@@ -32,6 +32,9 @@ FAILED: Final = "failed"  # leaves no receipt, so the event can be reported agai
 DUPLICATE: Final = "duplicate"
 CHANGED: Final = "the flow was redeployed in the meantime"
 
+FIRING_EVICTION_RULES: Final = 9
+"""The rules from which a trigger forgets the firings with the most frequent outcome first."""
+
 
 def receipt_prefix(trigger: str) -> bytes:
     return RECEIPTS + blake2b(trigger.encode(), digest_size=8).digest()
@@ -146,7 +149,9 @@ def _record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, r
     s.edit(trigger)
     firing = TriggerFiring(s.meta.clock, label[:MAX_TEXT_LENGTH], outcome, run_id, reason[:MAX_TEXT_LENGTH])
     past = [*trigger.past, firing]
-    if len(past) > MAX_PAST and s.meta.rules >= 9:  # so that a burst of one outcome does not hide the others
+    if (
+        len(past) > MAX_PAST and s.meta.rules >= FIRING_EVICTION_RULES
+    ):  # so that a burst of one outcome does not hide the others
         counts = Counter(entry.outcome for entry in past)
         past.remove(max(past, key=lambda entry: counts[entry.outcome]))
     trigger.past = tuple(past[-MAX_PAST:])

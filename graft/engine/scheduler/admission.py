@@ -163,7 +163,7 @@ def check_reopen(s: State, run: Run, from_step: tuple[int, int] | None = None) -
         return rejection
     owners = [(key, run_owner(run.no)) for key in run.keys]
     reopened = [step for step in s.steps_of_run(run.no) if step.status != "succeeded"]
-    if from_step is not None and s.meta.rules >= 10:
+    if from_step is not None and s.meta.rules >= concurrency.CALL_KEY_RULES:
         reopened += concurrency.ancestors(s, s.steps[run.no, *from_step])
     for step in reopened:
         if step.child != NONE and not step.earlier and not _precedes_restart(s, step):

@@ -30,6 +30,16 @@ from graft.plan import Concurrency
 PROCEED: Final = "proceed"
 WAIT: Final = "wait"
 
+CALL_KEY_RULES: Final = 10
+"""The rules from which a call from an async flow acquires the concurrency key of the flow that it calls, and a retry
+reopens a call only if its keys are free."""
+
+NAMED_REPLACEMENT_RULES: Final = 7
+"""The rules from which `cancel_running` names the newer run."""
+
+KEY_HANDOVER_RULES: Final = 5
+"""The rules from which a step hands its concurrency key to a copy of its node that it added."""
+
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:
     """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
@@ -72,7 +82,7 @@ def record_of(s: State, owner: Owner) -> Run | Step:
 
 def replaced_by(s: State, run: int) -> str:
     """Return the cancellation reason for owners superseded by `run`."""
-    suffix = f" (run {s.runs[run].id})" if s.meta.rules >= 7 else ""
+    suffix = f" (run {s.runs[run].id})" if s.meta.rules >= NAMED_REPLACEMENT_RULES else ""
     return f"a later one took its place{suffix}: `cancel_running`"
 
 
@@ -177,7 +187,7 @@ def _request(s: State, step: Step, policy: Concurrency, decision: Decision | Non
 
 def _release_from_ancestors(s: State, step: Step) -> None:
     """Release the key from the ancestor that added this step, to avoid a deadlock."""
-    if s.meta.rules < 5:
+    if s.meta.rules < KEY_HANDOVER_RULES:
         return
     for ancestor in ancestors(s, step):
         if ancestor.holds_key and ancestor.concurrency_key == step.concurrency_key:

@@ -8,6 +8,8 @@ A step without one still gives up after its `timeout` while the only members for
 
 from __future__ import annotations
 
+from typing import Final
+
 from graft.engine import errors
 from graft.engine.limits import step_timeout
 from graft.engine.records import Step
@@ -16,6 +18,12 @@ from graft.engine.state import State
 from graft.plan import ErrorRecord
 from graft.plan.quantities import render_duration
 from graft.statuses import HOSTS_FAIL, UNPLACEABLE
+
+HOST_FAILURE_RULES: Final = 9
+"""The rules from which a step's `timeout` limits its wait for a worker host that has failed."""
+
+QUEUE_CAUSE_RULES: Final = 7
+"""The rules from which a `queue_timeout` error names its cause."""
 
 
 def start(s: State, step: Step) -> None:
@@ -30,7 +38,7 @@ def follow_host_failure(s: State, step: Step) -> None:
     """Start or stop the timeout of a step that has just been stranded or requeued. Only a user may abandon an undo."""
     node = s.node_of(step)
     timeout_ms = step_timeout(s, step)
-    if s.meta.rules < 9 or node.queue_timeout_ms is not None or timeout_ms is None:
+    if s.meta.rules < HOST_FAILURE_RULES or node.queue_timeout_ms is not None or timeout_ms is None:
         return
     s.edit(step)
     if not _awaits_hosts(step) or s.graph_of(s.scope_of(step)).role != "body":
@@ -57,7 +65,7 @@ def timeout_error(s: State, step: Step) -> ErrorRecord:
 
 
 def _describe_cause(s: State, step: Step) -> str:
-    if s.meta.rules >= 7 and step.status == "queued":
+    if s.meta.rules >= QUEUE_CAUSE_RULES and step.status == "queued":
         if step.concurrency_key and not step.holds_key:
             return "its concurrency key did not become free"
         for name, count in s.line_of(step).uses:

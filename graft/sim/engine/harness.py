@@ -45,6 +45,7 @@ from graft.engine.commands import (
 from graft.engine.effects import StartAttempt
 from graft.engine.engine import HASH_KEY
 from graft.engine.graph import PlanGraph, added_graph, plan_graph
+from graft.engine.items import PLAIN_COUNT_RULES
 from graft.engine.journal import Journal, read_rows, template_graph
 from graft.engine.operations import handover
 from graft.engine.records import (
@@ -75,7 +76,7 @@ from graft.engine.scheduler.placement import unmet_requirements
 from graft.engine.scheduler.slot_ledger import TOTAL
 from graft.engine.scopes import HOOKS
 from graft.engine.state import MASK, State
-from graft.engine.undo import is_under_undo
+from graft.engine.undo import UNDO_CACHE_RULES, is_under_undo
 from graft.ids import KeyParts, ScopeKey, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, Plan, StateField, decode, encode
 from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
@@ -209,7 +210,7 @@ class CacheModel:
             step = state.steps[command.run, command.scope, command.ordinal]
             cache = state.node_of(step).cache
             assert cache is not None, f"{step} has a cache key, but its node has no cache"
-            if state.meta.rules >= 8 and is_under_undo(state, step):
+            if state.meta.rules >= UNDO_CACHE_RULES and is_under_undo(state, step):
                 return  # an enclosing undo may revert its effect, so it must not be cached
             key = result_key(state.name_of(step), command.cache_key)
             self.entries[key] = CacheEntry(command.value, now, now + cache.ttl_ms)
@@ -638,7 +639,7 @@ def check_stored(engine: Engine, stored: dict[tuple[str, bytes], bytes]) -> None
     assert sum(rows) & MASK == engine.state_hash(), "the state hash does not match the records"
     check_history(stored)
     check_shared(stored)
-    check_plain(stored, is_exact=state.meta.rules >= 7)
+    check_plain(stored, is_exact=state.meta.rules >= PLAIN_COUNT_RULES)
 
 
 def check_plain(stored: dict[tuple[str, bytes], bytes], *, is_exact: bool) -> None:

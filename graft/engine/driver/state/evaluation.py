@@ -39,6 +39,7 @@ from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.effects import Decide
 from graft.engine.graph import PlanGraph, is_item, needs_decision
 from graft.engine.records import NONE
+from graft.engine.scheduler.concurrency import CALL_KEY_RULES
 from graft.errors import ExpressionError, InvalidParams, StorageError, UsageError
 from graft.expressions import Program, ProgramCache, compile_tree, render
 from graft.expressions.dataflow import NO_DATAFLOW, PlanDataflow, StepDataflow
@@ -275,7 +276,7 @@ class Decider:
 
     def _acquires_flow_key(self, effect: Decide, lookup: Lookup) -> bool:
         """Return whether a step is a call from an async flow, and every member would make it wait for a key."""
-        if isinstance(lookup, StartLookup) or self._values.rules < 10:
+        if isinstance(lookup, StartLookup) or self._values.rules < CALL_KEY_RULES:
             return False
         run, scope, ordinal = effect.key
         return self._values.scope(run, scope).is_call(ordinal)
