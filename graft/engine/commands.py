@@ -33,37 +33,12 @@ OUTCOMES_SINCE: Final = {"skipped": 2, "deferred": 4}
 RULES: Final = 11
 """The latest version of the replay rules. A registration activates it, so older logs replay unchanged.
 
-2: The time between generations counts as a pause.
-3: Priorities and fair queueing replace FIFO. A scope's error excludes contained failures. A manual retry renews the
-timeouts of reopened scopes.
-4: A step that adds too many nodes fails normally and does not update the shared state.
-5: A step hands its concurrency key to a copy of its node that it added.
-6: `catch` and `on_failure` apply in `finally`. Parked steps are exempt from `total_timeout`. Later iterations keep
-their `queue_timeout`. A timeout that starts during a pause is not extended by it. Gateway errors are uncertain. Engine
-errors name their step.
-7: Wide maps create items in batches and count plain successes. A `queue_timeout` error names its cause. A scope that
-lost a race competes again after a retry. `cancel_running` names the newer run.
-8: Overdue timers fire before an answer is accepted. Retries and upgrades drop stale early answers. An upgrade renews
-wait timeouts. Reused results are not undone. Only pure steps are cached under a sub-flow's undo. A lost `once` attempt
-must be confirmed stopped. A request confirmed with 303 had its effect and is not retried.
-9: A preempted job restarts unless the flow handles that. An unstarted job had no effect. Schedules inherit pauses.
-An idempotency key is added once among the descendants of a step. A flow that a forced failover paused stays paused.
-Runs count their tolerated failures. A trigger forgets the firings with the most frequent outcome first.
-10: A new history of an async flow has version 1.
-A step whose timeout is zero expires at once. A wait that expires takes a signal that was held back for it. A wait that
-is not in the run's plan has its signal checked by a decision.
-A retry keeps the calls that succeeded after the failure. A suspect async run waits for a choice of idempotency keys.
-A suspect async run is paused for review, whether or not it has called a task with an undo.
-A restart records what it leaves behind, so that this can expire. The loss of a worker host is reported as such.
-The function of an async flow keeps its warning as the reason of its success. A converted message is recorded.
-A run records a warning if several of its flows wait for the same signal at once.
-The answers of `graft.patched` are recorded. A run counts the changes to the outcomes of its requests.
-A call from an async flow acquires the concurrency key of the flow that it calls. A retry reopens a call only if its
-keys are free. Flows can share pools.
-11 and later: Each rule is a constant named `*_RULES`, which is documented in the module that applies it.
+Each rule is a constant named `*_RULES`, which is documented in the module that applies it.
 """
 
 FAIR_RULES: Final = 3
+"""The rules from which priorities and fair queueing replace FIFO."""
+
 _RULES_SINCE: Final = {0: 2, 3: FAIR_RULES, 5: 4, 6: 5, 7: 6, 8: 7, 11: 8, 12: 9, 13: 10, 14: RULES}
 """The rules that each cluster version introduced."""
 

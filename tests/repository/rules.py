@@ -7,6 +7,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cached_property
+from itertools import pairwise
 from pathlib import Path
 
 import grimp
@@ -118,6 +119,21 @@ def address_sets(tree: Tree) -> Violations:
     return violations
 
 
+def unnamed_rules(tree: Tree) -> Violations:
+    """Find comparisons of the version of the replay rules with a bare number."""
+    violations = {}
+    for name, module in tree.modules.items():
+        if not name.startswith(tree.packages):
+            continue
+        for node in ast.walk(module):
+            if not isinstance(node, ast.Compare):
+                continue
+            for operands in pairwise([node.left, *node.comparators]):
+                if any(map(_is_rules, operands)) and any(map(_has_bare_number, operands)):
+                    violations[f"{name}:{node.lineno}"] = ast.unparse(node)
+    return violations
+
+
 def strongly_connected(edges: dict[str, set[str]]) -> list[set[str]]:
     """Return the strongly connected components that have at least two nodes."""
 
@@ -142,6 +158,19 @@ def _is_hashed_by_address(node: ast.ClassDef) -> bool:
     return not head or any("eq=False" in part for part in head)
 
 
+def _is_rules(node: ast.expr) -> bool:
+    match node:
+        case ast.Name(id=name) | ast.Attribute(attr=name):
+            return name == "rules" or name.endswith("_rules")
+    return False
+
+
+def _has_bare_number(node: ast.expr) -> bool:
+    if isinstance(node, ast.Tuple | ast.List | ast.Set):
+        return any(map(_has_bare_number, node.elts))
+    return isinstance(node, ast.Constant) and type(node.value) is int
+
+
 @frozen
 class Rule:
     text: str
@@ -155,4 +184,5 @@ RULES = {
     "sleeps": Rule("a sleep decides no test: they wait by tests/support/waiting.py", sleeps),
     "missing_f_prefixes": Rule("no part of an f-string lacks its `f`", missing_f_prefixes),
     "address_sets": Rule("no set is ordered by addresses, so that a seed has one simulation", address_sets),
+    "unnamed_rules": Rule("a `*_RULES` constant names each behaviour that the replay rules gate", unnamed_rules),
 }

@@ -27,12 +27,17 @@ PLANTED = {
         "one.py": "class Plain: ...\n@define(eq=False)\nclass Lone: ...\na: set[Plain]\nb = set[tuple[Lone, int]]()\n",
         "two.py": "@frozen\nclass Value: ...\nc: set[Value]\nd: dict[Plain, None]\n",
     },
+    "unnamed_rules": {
+        "one.py": "s.meta.rules >= 9\n3 < rules < FAIR_RULES\nold_rules in (7, 8)\n",
+        "two.py": "s.meta.rules >= FAIR_RULES\nlen(rules) > 1\n",
+    },
 }
 VIOLATIONS = {
     "import_cycles": ["{top}.a"],
     "sleeps": ["{top}/one.py"],
     "missing_f_prefixes": ["one.py:{b}"],
     "address_sets": ["one.py:Lone", "one.py:Plain"],
+    "unnamed_rules": ["{top}/one.py:1", "{top}/one.py:2", "{top}/one.py:3"],
 }
 
 
