@@ -30,9 +30,9 @@ from graft.plan import decode, encode
 from graft.plan.error_types import InvalidErrorType, canonical_pattern, matches
 from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
 from graft.plan.types import assignable, parse_type, problems, render_type
+from graft.programs.tracing import inspection
 from graft.storage.segment_log import SALT_BYTES, find_frame, is_intact, read_frame
 from graft.transport import peers
-from graft.use_cases.flows.python_flows import inspection
 from graft.worker.inputs import trees_of
 from graft_dsl import compile_documents, compile_file, compile_text, format_text, render_graph, to_toml
 from graft_dsl import render as render_diagnostics

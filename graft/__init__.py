@@ -68,9 +68,9 @@ if TYPE_CHECKING:
     from graft.errors import RequestRejected as RequestRejected
     from graft.member.server.cluster import Cluster as Cluster
     from graft.member.server.cluster import Factory as Factory
-    from graft.sdk.exceptions import RunBlocked as RunBlocked
-    from graft.sdk.exceptions import RunCancelled as RunCancelled
-    from graft.sdk.exceptions import RunFailed as RunFailed
+    from graft.programs.exceptions import RunBlocked as RunBlocked
+    from graft.programs.exceptions import RunCancelled as RunCancelled
+    from graft.programs.exceptions import RunFailed as RunFailed
     from graft.sdk.functions import aget_run as aget_run
     from graft.sdk.functions import arequest_with_start as arequest_with_start
     from graft.sdk.functions import aresume_runs as aresume_runs
@@ -160,7 +160,7 @@ _MODULES = {
     **dict.fromkeys(
         ("CancelScope", "Nursery", "fail_after", "move_on_after", "open_nursery"), "graft.async_flows.scopes"
     ),
-    **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.sdk.exceptions"),
+    **dict.fromkeys(("RunBlocked", "RunCancelled", "RunFailed"), "graft.programs.exceptions"),
     **dict.fromkeys(("AsyncRun", "Run"), "graft.sdk.handles"),
     **dict.fromkeys(_RUN_API.split(), "graft.sdk.functions"),
     **dict.fromkeys(_FLOW_API.split(), "graft_dsl.python"),

@@ -25,7 +25,9 @@ MOVED = {
     "graft.guest": "graft.apps",
     "graft.raft_driver": "graft.raft.driver",
     "graft.sdk.daemon": "graft.use_cases.daemon",
+    "graft.sdk.exceptions": "graft.programs.exceptions",
     "graft.sdk.library": "graft.sdk",
+    "graft.sdk.library.exceptions": "graft.programs.exceptions",
     "graft.server": "graft.member.server",
     "graft.targets": "graft.usercode",
     "graft_dsl.python.inline_steps": "graft.async_flows.inline_steps",
@@ -38,7 +40,10 @@ MOVED = {
     "graft.api.regions": "graft.api.membership",
     "graft.plan.caching": "graft.plan.records",
 }
-"""The current path of each released one. An entry also covers the modules below it."""
+"""The current path of each released one. An entry also covers the modules below it.
+
+If a module has several released paths, `keep_released_names` uses the last.
+"""
 
 
 def _translate(module: str, table: dict[str, str]) -> str:

@@ -31,7 +31,7 @@ from graft.plan.calls import FORM_LABEL, REQUEST_PREFIX
 from graft.plan.signature import Signature
 from graft.plan.sim_settings import Simulation
 from graft.plan.types import render_type
-from graft.use_cases.flows.python_flows import build_in_process, inspection, python_target
+from graft.programs.tracing import build_in_process, inspection, python_target
 from graft.usercode.annotations import form_tree, type_tree
 from graft.usercode.by_value.loading import sent_as
 from graft.usercode.by_value.origins import is_named

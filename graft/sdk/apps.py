@@ -12,8 +12,8 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
+from graft.programs.records import Program
 from graft.sdk.arguments import resolve_location
-from graft.sdk.messages import Program
 from graft.use_cases.location import Location, LocationArguments
 from graft_dsl.python.steps import FlowFunction
 

@@ -17,6 +17,7 @@ from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
+from graft.programs.records import Program
 from graft.sdk.apps import (
     apps_at,
     declared_location,
@@ -33,7 +34,7 @@ from graft.sdk.flow_steps import step_in_flows
 from graft.sdk.handles import AsyncRun, Run
 from graft.sdk.in_steps import confine, confine_search
 from graft.sdk.loading import Flow, LoadedFlow, load_flow
-from graft.sdk.messages import AliasStart, Program
+from graft.sdk.messages import AliasStart
 from graft.sdk.params import prepare_params, prepare_plain_params
 from graft.sdk.processes import engines
 from graft.sdk.simulations import check_not_simulated, is_simulated, start_simulated

@@ -19,13 +19,14 @@ from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
 from graft.plan.tags import escape, has_tags
+from graft.programs.results import ResultType
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
 from graft.sdk.arguments import check_timeout, message_of
 from graft.sdk.calls import call, transfer_directory
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
-from graft.sdk.results import ResultType, import_result_module, restore_exception
+from graft.sdk.results import import_result_module, restore_exception
 from graft.sdk.waiters import BLOCKING, Waiter, complete, is_small_json
 from graft.use_cases.flows.values import payload_store
 from graft.usercode.replies import convert_reply, convert_state
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
-    from graft.sdk.exceptions import RunFailed
+    from graft.programs.exceptions import RunFailed
     from graft.sdk.loading import LoadedFlow
     from graft.use_cases.location import Location
 

@@ -16,10 +16,11 @@ from attrs import evolve, frozen
 
 from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
-from graft.sdk.messages import Program, pop_message
+from graft.programs.param_checks import param_types
+from graft.programs.records import Program
+from graft.programs.results import ResultType
+from graft.sdk.messages import pop_message
 from graft.sdk.processes import child_command, host_state, notify
-from graft.sdk.results import ResultType
-from graft.use_cases.flows.validated_params import param_types
 from graft_dsl.python.steps import FlowFile, FlowFunction
 
 if TYPE_CHECKING:

@@ -8,21 +8,15 @@ from __future__ import annotations
 
 import pickle
 import struct
-from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from attrs import astuple, frozen
-
-from graft.plan.apps import split_app_base
-from graft.plan.python_types import ANY, PythonType
+from attrs import frozen
 
 if TYPE_CHECKING:
     from graft.api.starts import Message
-    from graft.plan import Plan
-    from graft.plan.deployment import RunRetention
     from graft.plan.queueing import Queueing
-    from graft.sdk.exceptions import RunFailed
+    from graft.programs.exceptions import RunFailed
 
 CALL: Final = b"c"  # on the control socket, along with the socket of a new connection
 RETIRE: Final = b"r"  # on the control socket: exit as soon as there is no work
@@ -37,35 +31,6 @@ ReplyKind = Literal["notice", "item", "result", "error"]
 A request is `(call id, payload)`, and a reply `(call id, kind, payload)`. Payloads are pickled separately, so that a
 bad one fails only its own call. A request without a payload cancels a wait.
 """
-
-
-@frozen
-class Program:
-    """The parts of a compiled flow that are needed to start it.
-
-    The receiver gets the same object for the same content, because the service caches the hash of a plan by identity.
-    """
-
-    plan: Plan
-    base: Path
-    path: Path | None
-    retention: RunRetention | None
-    is_object: bool  # it comes from a flow object, and not from a file
-    is_deployed: bool = False  # the service already has `base`
-    param_types: PythonType = ANY
-    schedules: tuple[str, ...] = ()  # the names of those that it declares
-
-    @property
-    def is_app(self) -> bool:
-        """Whether the flow belongs to an app, whose workers have its code."""
-        return split_app_base(str(self.base)) is not None
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _load_program, (self._pickled,)
-
-    @cached_property
-    def _pickled(self) -> bytes:
-        return pickle.dumps(astuple(self, recurse=False))
 
 
 @frozen
@@ -108,11 +73,6 @@ class Failure:
 def create_transfer_directory(path: Path) -> None:
     """Create the directory for the payloads of a call, which only this user can read. A repeated call finds it."""
     path.mkdir(mode=0o700, exist_ok=True)
-
-
-@lru_cache(16)
-def _load_program(data: bytes) -> Program:
-    return Program(*pickle.loads(data))
 
 
 def encode(message: object) -> bytes:

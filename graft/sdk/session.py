@@ -39,10 +39,11 @@ from graft.plan.spilled import is_spilled
 from graft.plan.tags import has_tags
 from graft.plan.targets import with_same_targets
 from graft.plan.validators import has_validators, validated_params, without_validators
+from graft.programs.exceptions import RunBlocked, failure_of
+from graft.programs.records import Program
 from graft.sdk.adoption import adopt_runs
 from graft.sdk.batched_waits import BatchedWaits
-from graft.sdk.exceptions import RunBlocked, failure_of
-from graft.sdk.messages import AliasStart, Failure, Outputs, Program, ReplyKind, create_transfer_directory
+from graft.sdk.messages import AliasStart, Failure, Outputs, ReplyKind, create_transfer_directory
 from graft.service.queries.history import FILES
 from graft.statuses import APPROVAL, BAD, FINAL
 from graft.use_cases.cooperation.related_runs import RelatedRuns, resume_all, resume_interrupted

@@ -45,8 +45,8 @@ def start_simulated(
     from graft.api.validation import validate_params, validate_run_id
     from graft.async_flows.peers.started_flows import compile_started_flow
     from graft.plan.tags import exported
-    from graft.sdk.messages import Program
-    from graft.sdk.params import convert_params
+    from graft.programs.params import convert_params
+    from graft.programs.records import Program
     from graft.sim.full.sandbox import current_call
 
     simulation = simulations[-1]

@@ -19,7 +19,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from graft.errors import GraftError
-from graft.sdk.exceptions import RunFailed
+from graft.programs.exceptions import RunFailed
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from graft.errors import UnknownRun, UsageError
 from graft.ids import RUN_ID
-from graft.use_cases.analysis.suggestions import closest
+from graft.suggestions import closest
 from graft.use_cases.location import DEFAULT_DATA_DIRECTORY
 
 if TYPE_CHECKING:

@@ -10,9 +10,6 @@ from pathlib import Path
 
 from graft.errors import UsageError
 from graft.platform.files import MAX_BYTES, read_file, temporary_sibling
-from graft.use_cases.analysis.suggestions import closest
-
-TESTS_SUFFIX = ".flowtest.toml"
 
 
 def replace_file(path: Path, text: str) -> None:
@@ -88,18 +85,3 @@ def read_stdin() -> str:
 
 def read_error(path: Path, error: OSError | ValueError) -> UsageError:
     return UsageError(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}")
-
-
-def closest_flow(directory: Path, name: str) -> Path | None:
-    """Return the TOML or Python file in `directory` that best matches `name`."""
-    match = next(iter(closest(name, flows_in(directory, ".toml")) or closest(name, flows_in(directory, ".py"))), None)
-    return None if match is None else directory / match
-
-
-def flows_in(directory: Path, suffix: str) -> list[str]:
-    """List the files with `suffix`, excluding flow tests and settings."""
-    try:
-        names = [entry.name for entry in directory.glob(f"*{suffix}")]
-    except OSError:
-        return []
-    return [entry for entry in names if not entry.endswith(TESTS_SUFFIX) and entry != "graft.toml"]

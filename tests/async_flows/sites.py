@@ -16,8 +16,8 @@ from graft.api.validation import validate_values
 from graft.engine import invariants
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.orchestrator import Orchestrator
+from graft.programs.tracing import inspection
 from graft.statuses import FINAL
-from graft.use_cases.flows.python_flows import inspection
 from graft.values import Decoder
 from graft.worker.kinds import async_flows
 from graft_dsl.compiler import compile_documents

@@ -16,9 +16,9 @@ from graft.engine.driver.successors import Successors
 from graft.engine.operations import handover
 from graft.errors import ErrorCode, RunConflict
 from graft.plan.deployment import RunRetention
+from graft.programs.tracing import inspection
 from graft.service.maintenance.retention import Pruner
 from graft.testing import play
-from graft.use_cases.flows.python_flows import inspection
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401

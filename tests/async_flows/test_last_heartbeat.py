@@ -7,8 +7,8 @@ import trio
 
 from graft import Param, Retry, flow, task
 from graft.engine.driver.orchestrator import Orchestrator
+from graft.programs.tracing import inspection
 from graft.testing import play
-from graft.use_cases.flows.python_flows import inspection
 from graft.worker.heartbeat import MAX_VALUE_BYTES
 from graft.worker.logs.store import StepLog
 from graft_dsl.compiler import compile_documents

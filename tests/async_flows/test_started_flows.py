@@ -18,8 +18,8 @@ from graft import Param, flow, signal, task
 from graft.api.deployments import Deploy
 from graft.errors import InvalidParams
 from graft.plan import encode
+from graft.programs.tracing import inspection
 from graft.service.local import LocalService
-from graft.use_cases.flows.python_flows import inspection
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import eviction, local, probe, site, steady_clock  # noqa: F401

@@ -10,11 +10,11 @@ from graft.api.starts import Message, Start
 from graft.api.wire import pack, unpack
 from graft.errors import ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.plan.deployment import RunRetention
+from graft.programs.tracing import inspection
 from graft.service.local import LocalService
 from graft.statuses import FINAL
 from graft.use_cases.analysis.explanation import explain_run, explain_step, read_awaited
 from graft.use_cases.analysis.retry_preview import parked_steps
-from graft.use_cases.flows.python_flows import inspection
 from graft.use_cases.runs import prune_runs
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object

@@ -19,6 +19,7 @@ from graft.errors import InvalidFlow, InvalidParams, RequestRejected, RunConflic
 from graft.expressions.dataflow import uses_pickle
 from graft.plan import ErrorRecord, peers
 from graft.plan.peers import PeerFailure
+from graft.programs.exceptions import run_failure
 from graft.usercode.replies import convert_reply, convert_state
 from graft.values import CodecError, Decoder
 from graft_dsl.python.steps import FlowFunction
@@ -82,8 +83,6 @@ def build_exception(
         return TimeoutError(error.title)
     if error.type != peers.FAILED:
         return from_record(error)
-    from graft.sdk.exceptions import run_failure  # lazy: the library imports this package
-
     cause = None
     if failure.exception is not None and failure.error is not None:
         cause = restore_cause(failure.exception, failure.error)

@@ -16,8 +16,8 @@ from graft.plan.actions import PythonAction
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.peers import EXACT_PREFIX, PARAM_PREFIX
 from graft.plan.tags import escape_input
-from graft.sdk.messages import Program
-from graft.sdk.params import ConvertedParams, convert_params
+from graft.programs.params import ConvertedParams, convert_params
+from graft.programs.records import Program
 from graft_dsl.python.steps import FlowFunction
 
 _FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))

@@ -44,7 +44,7 @@ def restore_flow_result(flow: FlowFunction, outputs: Any, decoder: Decoder) -> A
     """Return what a flow's function returns, given the stored outputs of a run of it."""
     if flow.is_async:
         return decoder.decode(outputs["result"])
-    from graft.sdk.results import restore_sub_flow  # lazy: few async flows await a `def` flow
+    from graft.programs.results import restore_sub_flow  # lazy: few async flows await a `def` flow
 
     # The types come from tracing the `def` flow, whose calls must not become steps of the running flow.
     return Context().run(restore_sub_flow, flow, outputs, decoder)
@@ -52,6 +52,6 @@ def restore_flow_result(flow: FlowFunction, outputs: Any, decoder: Decoder) -> A
 
 def restore_unknown_result(outputs: Any, decoder: Decoder) -> Any:
     """Return the result of a run whose flow is not available, as `Run.result` does."""
-    from graft.sdk.results import ResultType  # lazy: as above
+    from graft.programs.results import ResultType  # lazy: as above
 
     return decoder.stabilize(ResultType.guess(outputs).restore(outputs, decoder))

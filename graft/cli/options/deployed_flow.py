@@ -20,8 +20,8 @@ from graft.cli.render.terminal import warn
 from graft.errors import TOO_OLD, Denied, Rejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.namespaces import validate_namespace
 from graft.plan.apps import split_app_base
+from graft.programs.flow_files import find_flow
 from graft.use_cases.current_namespace import NAMESPACE_VARIABLE, current_namespace
-from graft.use_cases.flows.loading import find_flow
 from graft.use_cases.location import Location
 
 if TYPE_CHECKING:

@@ -30,12 +30,12 @@ from graft.plan.placement import required_anchors
 from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD
+from graft.suggestions import closest
 from graft.use_cases.analysis.changed_files import changed_files
 from graft.use_cases.analysis.changes import changed_nodes, changed_results
 from graft.use_cases.analysis.outline import downstream_nodes
 from graft.use_cases.analysis.previous_run import find_previous_run, find_undone, nodes_to_redo, undone_error
 from graft.use_cases.analysis.reused_types import check_reused_types
-from graft.use_cases.analysis.suggestions import closest
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader

@@ -13,7 +13,7 @@ from graft.plan.apps import app_base
 from graft.use_cases.location import LocationArguments
 
 if TYPE_CHECKING:
-    from graft.use_cases.flows.python_flows import PythonTarget
+    from graft.programs.tracing import PythonTarget
     from graft.usercode.forked_resolver import ForkedResolver
     from graft_dsl import Compiled
 

@@ -11,10 +11,12 @@ from attrs import evolve
 
 from graft.errors import InvalidFlow, UsageError
 from graft.plan.calls import is_async
-from graft.use_cases.files import TESTS_SUFFIX, closest_flow, flows_in, read_error
+from graft.programs.flow_files import TESTS_SUFFIX, find_flow
+from graft.programs.tracing import python_target
+from graft.use_cases.files import read_error
 from graft.use_cases.flows.app_flows import AppFlow, describe_app_flow
 from graft.use_cases.flows.flow_environments import check_subflow_headers, flow_environment
-from graft.use_cases.flows.python_flows import build, flow_builder, lazy_inspector, python_target
+from graft.use_cases.flows.python_flows import build, flow_builder, lazy_inspector
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -27,22 +29,7 @@ if TYPE_CHECKING:
     from graft_dsl.diagnostics import Diagnostic
     from graft_dsl.reader.sim_override import SimOverride
 
-DEFAULT_NAME = "flow.toml"  # used when FLOW is a directory
 ALLOW_OUTSIDE = "--allow-outside"
-
-
-def find_flow(target: str) -> Path:
-    """Resolve a file, or a directory with a `flow.toml`, to a flow file. Raises UsageError."""
-    if not target:
-        raise UsageError("FLOW is empty", hint="FLOW is a .toml file, or a directory with one")
-    path = Path(target)
-    if path.is_dir():
-        if (path / DEFAULT_NAME).is_file():
-            return path / DEFAULT_NAME
-        raise UsageError(f"{target} is a directory without a {DEFAULT_NAME}", hint=_suggest_flows(path))
-    if not path.exists():
-        raise UsageError(f"there is no file {target}", hint=_suggest_flows(path.parent, path.name))
-    return path
 
 
 def locate_flow(target: str) -> tuple[Path, Path]:
@@ -175,18 +162,6 @@ def short_secret_warnings(plan: Plan, base: Path, params: Mapping[str, Any] | No
         if isinstance(value, str) and value and is_too_short(value)
     ]
     return [*SecretResolver().redaction_warnings(declared, base), *warnings]
-
-
-def _suggest_flows(directory: Path, name: str = DEFAULT_NAME) -> str:
-    """Return a hint that suggests flow files in `directory`."""
-    if meant := closest_flow(directory, name):
-        return f"did you mean {meant}?"
-    names = sorted(flows_in(directory, ".toml"))
-    return (
-        f"found {', '.join(str(directory / node_name) for node_name in names[:3])}"
-        if names
-        else "create a flow with `graft new NAME`"
-    )
 
 
 def flow_name(flow: str) -> str:

@@ -5,23 +5,17 @@ The check only refuses a run: the value of a param comes from its validator step
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import time
-from decimal import Decimal
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
-from uuid import UUID
-
-import msgspec
 
 from graft.errors import ExpressionError, InvalidParams
-from graft.plan.python_types import ANY, MAPPINGS, NUMBERS, SEQUENCES, PythonType, key_type, part_type
 from graft.plan.tags import escape_input, exported
-from graft.plan.validators import VALIDATORS_SINCE, has_validators, validated_params, validators_in, without_validators
+from graft.plan.validators import VALIDATORS_SINCE, has_validators, validators_in, without_validators
+from graft.programs.param_checks import invalid_params, malformed_params, param_types
 from graft.usercode.param_validators import ParamValidator
 from graft.values import CodecError, encode
 from graft.values.params import mark_param
@@ -33,12 +27,6 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
     from graft_dsl.python.steps import FlowFunction
 
-_PARSED: Final[dict[str, tuple[type, str]]] = {
-    "Decimal": (Decimal, "a decimal number such as 19.99"),
-    "UUID": (UUID, "a UUID"),
-    "time": (time, "a time such as 09:30:00"),
-    "bytes": (bytes, "bytes in base64"),
-}
 OLD_CLUSTER: Final = (
     "each task validates this flow's params again, and may get another value: upgrade the cluster to version "
     f"{VALIDATORS_SINCE} to validate them once"
@@ -85,41 +73,6 @@ def find_invalid_params(compiled: Compiled, params: Mapping[str, Any]) -> Invali
     return invalid_params(compiled.plan, problems + run_validators(compiled, params)[1])
 
 
-def param_types(compiled: Compiled) -> PythonType:
-    return next((document.param_types for document in compiled.documents.values()), ANY)
-
-
-def malformed_params(plan: Plan, types: PythonType, params: Mapping[str, Any]) -> list[str]:
-    """Return the problems of the params without a validator that are, or have, a `Decimal`, a `UUID` or the like.
-
-    A plan declares those as strings. It has no validator for them either, since that would change its hash.
-    """
-    problems = []
-    for param in plan.root.params:
-        value = params.get(param.name)
-        if param.name not in validated_params(plan.root) and msgspec.json.encode(value).decode() != param.default:
-            for path, text, expected in islice(_malformed(part_type(types, param.name), value, param.name), 1):
-                problem = f"`{param.name if param.secret else path}`: expected {expected}"
-                problems.append(problem if param.secret else f"{problem}, got {text[:60]!r}")
-    return problems
-
-
-def _malformed(type_: PythonType, value: Any, path: str) -> Iterator[tuple[str, str, str]]:
-    if type_.rich_names.isdisjoint(_PARSED):
-        return
-    if type(value) is str and (names := type_.names - NUMBERS - SEQUENCES - MAPPINGS) and names <= _PARSED.keys():
-        for name in names:
-            with suppress(msgspec.ValidationError):
-                msgspec.convert(value, _PARSED[name][0])
-                return
-        yield path, value, " or ".join(_PARSED[name][1] for name in sorted(names))
-    for index, item in enumerate(value) if type(value) is list else ():
-        yield from _malformed(part_type(type_, index), item, f"{path}[{index}]")
-    for key, item in value.items() if type(value) is dict else ():
-        yield from _malformed(key_type(type_), key, path)
-        yield from _malformed(part_type(type_, key), item, f"{path}.{key}")
-
-
 def run_validators(compiled: Compiled, params: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
     """Run the validators in a subprocess. Return the JSON forms of the valid params, and the problems of the others."""
     from graft.use_cases.flows.flow_environments import flow_environment
@@ -149,18 +102,3 @@ def _validate(values: dict[str, tuple[str, Any]], base: Path) -> tuple[dict[str,
         with suppress(CodecError, ExpressionError):  # it has no JSON form
             forms[name] = exported(mark_param(encode(value), value, stored))
     return forms, problems
-
-
-def check_param(validator: ParamValidator, stored: Any) -> list[str]:
-    """Return the problems of a param in stored form."""
-    try:
-        validator.validate(stored)
-    except ValueError as error:
-        return [f"`{validator.__name__}`: {error}"]
-    return []
-
-
-def invalid_params(plan: Plan, problems: list[str]) -> InvalidParams | None:
-    lines = (f"  - {problem}" for problem in problems)
-    heading = f"the flow `{plan.name}` cannot start with these params:"
-    return InvalidParams("\n".join([heading, *lines])) if problems else None

@@ -34,16 +34,10 @@ def encode_param(value: Any, directory: Path, mapped: Iterable[ValuePath] = ()) 
     Pass `directory` to `Service.send_values` before the start. Even a small value is spilled, because a tag that
     appears in a param itself is only data. `mapped` selects the arrays that the flow maps over.
     """
+    from graft.programs.params import exact_param  # lazy: it imports the codecs
+
     store = payload_store(directory)
     return msgspec.Raw(spill(msgspec.json.encode(exact_param(value, store, mapped)), store.write))
-
-
-def exact_param(value: Any, store: BlobPayloads | None, mapped: Iterable[ValuePath]) -> Any:
-    """Return the stored form that `encode_param` spills."""
-    from graft.values import Encoder
-
-    encoder = Encoder(store)
-    return encoder.list_items(encoder.exact(value), mapped)
 
 
 def earlier_params(params: dict[str, Any], directory: Path) -> dict[str, Any]:

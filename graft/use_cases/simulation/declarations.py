@@ -20,8 +20,8 @@ from typing import Any, Final
 
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services, is_service_variable
+from graft.programs.tracing import python_target
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.flows.python_flows import python_target
 from graft.use_cases.simulation.service_literals import read_services
 from graft.usercode.importer import source_of
 

@@ -11,11 +11,11 @@ from attrs import Factory, evolve, field, frozen
 
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.sim_settings import OtherFlow, Simulation
+from graft.programs.tracing import python_target
 from graft.sim.full.protection import scratch_root
 from graft.sim.services.decoys import decoys
 from graft.sim.services.servers import provided_services
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.flows.python_flows import python_target
 from graft.use_cases.simulation.isolation import services_to_hide
 from graft_dsl import Compiled
 from graft_dsl.python.steps import FlowFunction

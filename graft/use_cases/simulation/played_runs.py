@@ -52,7 +52,7 @@ from graft.sim.flow.world import FlowTrial, Scenario
 from graft.sim.heap import MICRO
 from graft.sim.in_process.attempts import InlineAttempt, run_inline
 from graft.sim.in_process.program import Program, function_of
-from graft.use_cases.analysis.suggestions import closest
+from graft.suggestions import closest
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, stand_in_flow, stand_in_task
 from graft.use_cases.simulation.isolation import isolated, services_to_hide

@@ -13,9 +13,9 @@ from attrs import frozen
 from graft.errors import UsageError
 from graft.plan.sim_settings import SERVICES, Services, is_service_variable
 from graft.platform.files import read_file
+from graft.programs.flow_files import find_flow
+from graft.programs.tracing import python_target
 from graft.syntax_trees import parse_module
-from graft.use_cases.flows.loading import find_flow
-from graft.use_cases.flows.python_flows import python_target
 from graft.usercode.importer import source_of
 
 MAX_HOPS: Final = 20  # from one name to the next, since definitions may be circular

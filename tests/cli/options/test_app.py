@@ -11,7 +11,7 @@ import pytest
 
 from graft.cli.app import ALIASES, cli
 from graft.cli.overview import COMMANDS, FIRST_STEPS, OPTIONS
-from graft.use_cases.analysis.suggestions import closest
+from graft.suggestions import closest
 from tests.support.commands import Graft
 
 CONTRACT = """

@@ -16,9 +16,10 @@ from graft.cli.render.terminal import Paint, note, out, out_json, warn
 from graft.errors import GraftError, InvalidFlow, UsageError
 from graft.plan.calls import is_async
 from graft.plan.validators import without_validators
+from graft.programs.tracing import PythonTarget, python_target
 from graft.use_cases.flows.executors import executor_warnings
 from graft.use_cases.flows.loading import compile_flow, is_deployed_name, short_secret_warnings, with_diagnostics
-from graft.use_cases.flows.python_flows import PythonTarget, lazy_inspector, python_target
+from graft.use_cases.flows.python_flows import lazy_inspector
 from graft.use_cases.simulation.isolation import call_isolated, services_to_hide
 
 if TYPE_CHECKING:

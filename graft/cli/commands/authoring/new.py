@@ -12,7 +12,8 @@ from click.core import ParameterSource
 from graft.api import exit_codes
 from graft.cli.render.terminal import note, out
 from graft.errors import UsageError
-from graft.use_cases.files import TESTS_SUFFIX, write_file
+from graft.programs.flow_files import TESTS_SUFFIX
+from graft.use_cases.files import write_file
 
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 
