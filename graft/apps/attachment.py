@@ -17,7 +17,7 @@ from attrs import frozen
 from graft.api.deployments import Deploy
 from graft.apps.attempts import WorkerState
 from graft.apps.files import KEEP_SECONDS, WorkerFiles
-from graft.apps.session import Session
+from graft.apps.session import WorkerSession
 from graft.client.client import RETRY_SECONDS, Client
 from graft.client.link import is_transient
 from graft.client.starts import retention_message
@@ -120,8 +120,8 @@ class Attachment:
             raise
 
     async def _reattach(
-        self, nursery: trio.Nursery, state: WorkerState, request: pb.AttachRequest, previous: Session
-    ) -> Session:
+        self, nursery: trio.Nursery, state: WorkerState, request: pb.AttachRequest, previous: WorkerSession
+    ) -> WorkerSession:
         """Attach again. A leaving worker does so only for attempts that have no member."""
         while True:
             while self._has_left or (state.is_leaving and (state.sessions or not state.unsettled)):
@@ -136,14 +136,14 @@ class Attachment:
 
     async def _attach(
         self, nursery: trio.Nursery, state: WorkerState, request: pb.AttachRequest, *, is_first: bool
-    ) -> Session:
+    ) -> WorkerSession:
         """Start a session in `nursery`, retrying with exponential backoff."""
         give_up_at = trio.current_time() + RETRY_SECONDS
         backoff = MIN_BACKOFF_SECONDS
         logged = ""
         while True:
             try:
-                session: Session = await nursery.start(self._serve, state, request)
+                session: WorkerSession = await nursery.start(self._serve, state, request)
             except GraftError as error:
                 if is_first and (not is_transient(error) or trio.current_time() >= give_up_at):
                     raise
@@ -157,12 +157,12 @@ class Attachment:
             backoff = min(2 * backoff, RECLAIM_BACKOFF_SECONDS if state.unsettled else MAX_BACKOFF_SECONDS)
 
     async def _serve(  # noqa: ASYNC114, ASYNC128 - the session reports the start
-        self, state: WorkerState, request: pb.AttachRequest, task_status: trio.TaskStatus[Session]
+        self, state: WorkerState, request: pb.AttachRequest, task_status: trio.TaskStatus[WorkerSession]
     ) -> None:
         """Serve the first member that accepts the worker. Raises GraftError if none does."""
 
         async def serve(channel: Channel) -> None:
-            await Session(state, channel, task_status.started).run(request)
+            await WorkerSession(state, channel, task_status.started).run(request)
 
         async with self._connect() as client:
             await client._with_channel(serve, since=APPS_SINCE)

@@ -28,10 +28,10 @@ from graft.worker.hosts.exchange import AttemptReceiver
 logger = logging.getLogger("graft.app")
 
 
-class Session:
+class WorkerSession:
     """One stream to a member. `on_attached` is called once the member has accepted the worker."""
 
-    def __init__(self, state: WorkerState, channel: Channel, on_attached: Callable[[Session], None]) -> None:
+    def __init__(self, state: WorkerState, channel: Channel, on_attached: Callable[[WorkerSession], None]) -> None:
         self.address = channel.address
         self.close_reason = ""
         self.registered = trio.Event()  # the engine knows of its slots, or the stream has ended

@@ -25,7 +25,7 @@ from attrs import Factory, define, evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import split_base
-from graft.dispatch.jobs.sessions import Session, Sessions, Target
+from graft.dispatch.jobs.sessions import ExecutorSession, ExecutorSessions, Target
 from graft.dispatch.jobs.settings import JobSettings
 from graft.engine import jobs
 from graft.engine.commands import ForgetJobs, JobReport, ReportJobs
@@ -85,9 +85,9 @@ class Reaper:
         unstarted: The jobs that were cancelled before they started, and so can never run.
     """
 
-    def __init__(self, host: Host, sessions: Sessions, nursery: trio.Nursery) -> None:
+    def __init__(self, host: Host, sessions: ExecutorSessions, nursery: trio.Nursery) -> None:
         self._host, self._sessions, self._nursery = host, sessions, nursery
-        self.known: dict[str, Session | None] = {}
+        self.known: dict[str, ExecutorSession | None] = {}
         self.unstarted: set[str] = set()
         self._removing: set[str] = set()
         self._retry_at: dict[str, float] = {}
@@ -159,7 +159,7 @@ class Reaper:
             self._removing.difference_update(keys)
             self._progress.unpark_all()
 
-    async def _reconnect(self, job: JobRecord) -> Session:
+    async def _reconnect(self, job: JobRecord) -> ExecutorSession:
         is_local = self._host.environment.transport is None or job.is_local
         project = project_of(job.base) if is_local else None
         return await self._sessions.get(await self._sessions.resolve(job.executor, project), job.owner)
@@ -212,7 +212,7 @@ class _Task:
     is_cancelled: bool
     scope: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to detach
     waiting: trio.CancelScope = Factory(trio.CancelScope)  # cancelled to stop the job
-    session: Session | None = None
+    session: ExecutorSession | None = None
     running_since: float = math.inf  # when this member first saw the job running
 
     def duration_ms(self, report: bytes) -> float:
@@ -234,7 +234,7 @@ class _Task:
 class ExternalRunner:
     """A runner of jobs. Its tasks are shielded until `close`, so that an interrupted command still cleans up."""
 
-    _sessions: Sessions
+    _sessions: ExecutorSessions
     _reaper: Reaper
 
     def __init__(self, host: Host, settings: JobSettings, nursery: trio.Nursery) -> None:
@@ -248,7 +248,7 @@ class ExternalRunner:
     async def _serve(self, starts: trio.MemoryReceiveChannel[Callable[[], Awaitable[None]]]) -> None:
         with trio.CancelScope(shield=True) as scope:
             async with trio.open_nursery() as connections:
-                self._sessions = Sessions(self._settings, connections)
+                self._sessions = ExecutorSessions(self._settings, connections)
                 self._sessions.on_closed = self._sessions_closed
                 async with trio.open_nursery() as nursery:
                     self._reaper = Reaper(self._host, self._sessions, nursery)
@@ -318,7 +318,7 @@ class ExternalRunner:
             if key[0] == run_no and task.session and (note := task.session.transport.progress(task.handle.key))
         ]
 
-    def _sessions_closed(self, sessions: list[Session]) -> None:
+    def _sessions_closed(self, sessions: list[ExecutorSession]) -> None:
         """Give up the attempts of an executor that has crashed. The engine hands them over."""
         self._reaper.known = {key: session for key, session in self._reaper.known.items() if session not in sessions}
         for key, task in list(self._tasks.items()):
@@ -393,7 +393,7 @@ class ExternalRunner:
                 context.target = await self._sessions.resolve(task.handle.executor, project, environ)
             return context.target
 
-    async def _follow(self, task: _Task, session: Session, target: Target) -> Outcome | None:
+    async def _follow(self, task: _Task, session: ExecutorSession, target: Target) -> Outcome | None:
         """Track the job until it has a verdict. Return None if that makes the step uncertain."""
         key, assignment, tracker, is_adopted = task.handle.key, task.assignment, session.tracker, task.attempt.may_run
         self._reaper.known[key] = session
@@ -426,7 +426,7 @@ class ExternalRunner:
         return outcome or _outcome_of(task, verdict, is_adopted=is_adopted)
 
     async def _submit(
-        self, task: _Task, session: Session, target: Target, job: Job, stage: Callable[[], Awaitable[None]]
+        self, task: _Task, session: ExecutorSession, target: Target, job: Job, stage: Callable[[], Awaitable[None]]
     ) -> Verdict:
         key, attempt, is_adopted = task.handle.key, task.attempt, task.attempt.may_run
         is_once = task.assignment.node.effect == "once"
@@ -450,7 +450,7 @@ class ExternalRunner:
         except _Vanished:
             return VANISHED
 
-    async def _cancel_job(self, key: str, session: Session) -> Verdict:
+    async def _cancel_job(self, key: str, session: ExecutorSession) -> Verdict:
         """Stop a job. Winning its claim proves nothing in a store that has lost the job."""
         verdict = await session.tracker.cancel(key)
         if verdict.started or not self._host.engine.state.jobs[key].is_staged:

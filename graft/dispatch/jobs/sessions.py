@@ -43,7 +43,7 @@ class Target:
 
 
 @frozen(eq=False)
-class Session:
+class ExecutorSession:
     """The jobs of one owner on one executor."""
 
     owner: str
@@ -58,10 +58,10 @@ class _Connection:
     executor: Executor
     store: JobStore
     nursery: trio.Nursery
-    sessions: dict[str, Session] = Factory(dict)  # by owner
+    sessions: dict[str, ExecutorSession] = Factory(dict)  # by owner
 
 
-class Sessions:
+class ExecutorSessions:
     """A cache of connections, whose tasks run in `nursery`."""
 
     def __init__(self, settings: JobSettings, nursery: trio.Nursery) -> None:
@@ -69,9 +69,9 @@ class Sessions:
         self._connections: dict[Target, _Connection] = {}
         self._locks = defaultdict[Target, trio.Lock](trio.Lock)
         self._logs = LogStore(settings.worker.log_dir)
-        self.on_closed: Callable[[list[Session]], None] = lambda sessions: None
+        self.on_closed: Callable[[list[ExecutorSession]], None] = lambda sessions: None
 
-    def all(self) -> list[Session]:
+    def all(self) -> list[ExecutorSession]:
         return [session for connection in self._connections.values() for session in connection.sessions.values()]
 
     async def resolve(self, name: str, project: Path | None, environ: Mapping[str, str] = os.environ) -> Target:
@@ -80,7 +80,7 @@ class Sessions:
         selectors = frozenset(item for item in environ.items() if item[0].startswith(ENGINE_VARIABLES))
         return Target(await trio.to_thread.run_sync(find), environ, selectors)
 
-    async def get(self, target: Target, owner: str) -> Session:
+    async def get(self, target: Target, owner: str) -> ExecutorSession:
         """Return a session, connecting if necessary. Raises Unavailable, JobRejected or InvalidConfig."""
         if (connection := self._connections.get(target)) is not None and owner in connection.sessions:
             return connection.sessions[owner]
@@ -137,7 +137,7 @@ class Sessions:
         )
         async with open_tracker(executor, connection.store, owner, config) as tracker:
             await trio.lowlevel.checkpoint_if_cancelled()
-            connection.sessions[owner] = Session(owner, executor, connection.store, tracker, transport)
+            connection.sessions[owner] = ExecutorSession(owner, executor, connection.store, tracker, transport)
             task_status.started()
             await transport.run()
 

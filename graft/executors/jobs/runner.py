@@ -27,7 +27,7 @@ from graft.executors.jobs.command import NO_REQUEST, NO_STORE, WRONG_VERSION
 from graft.executors.jobs.logs import LogSender
 from graft.executors.jobs.records import Report, Request, decode, encode, failure, output_name, progress_name
 from graft.executors.jobs.secrets import VARIABLE, JobSecrets, join_secrets
-from graft.executors.jobs.session import Session
+from graft.executors.jobs.session import RunnerSession
 from graft.executors.jobs.stores import open_store
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
 from graft.platform.limits import kernel_kills
@@ -72,7 +72,7 @@ class Runner:
 
     def __init__(self, supervisor: SupervisorClient, nursery: trio.Nursery, *, is_reusable: bool) -> None:
         self._supervisor, self._nursery, self._is_reusable = supervisor, nursery, is_reusable
-        self._sessions: dict[object, Session] = {}  # least recently used first
+        self._sessions: dict[object, RunnerSession] = {}  # least recently used first
         self._store: tuple[object, JobStore] | None = None
         self._interrupt: Callable[[], None] = lambda: None
         self.signal = 0  # the one that terminated the runner
@@ -115,7 +115,7 @@ class Runner:
                 if request.has_secrets and encoded is None:
                     raise JobRejected(f"the executor did not pass the variable {VARIABLE} to the job")
                 request = replace(request, start=join_secrets(start, secrets))
-                session = self._sessions.pop(identity, None) or Session(request, secrets.declared)
+                session = self._sessions.pop(identity, None) or RunnerSession(request, secrets.declared)
                 self._sessions[identity] = session
                 if len(self._sessions) > MAX_SESSIONS:
                     await self._sessions.pop(next(iter(self._sessions))).close()
@@ -132,7 +132,7 @@ class Runner:
             if not is_reusable and identity in self._sessions:
                 await self._sessions.pop(identity).close()  # noqa: ASYNC102 - jobs are terminated, not cancelled
 
-    async def _run_step(self, job: _Job, request: Request, session: Session, assignment: Assignment) -> bool:
+    async def _run_step(self, job: _Job, request: Request, session: RunnerSession, assignment: Assignment) -> bool:
         """Run the step and report it. Return whether the session can run another."""
         file = session.logs.file(assignment.run_id, assignment.path)
         log = LogSender(job.store, job.owner, job.key, file)
@@ -184,7 +184,7 @@ class Runner:
 
     # These methods block
 
-    def _report(self, job: _Job, request: Request, session: Session, outcome: Outcome, log: LogSender) -> bool:
+    def _report(self, job: _Job, request: Request, session: RunnerSession, outcome: Outcome, log: LogSender) -> bool:
         """Store the outputs and the outcome, and return whether that was possible."""
         with suppress(JobRejected):  # a log that does not fit never fails the step
             self._retry(partial(log.send, keep_tail=True))

@@ -160,7 +160,7 @@ def session_directory() -> Iterator[Path]:
 # Sessions
 
 
-class Session:
+class RunnerSession:
     """A session that starts with `request`. `secrets` are the declared ones, by name. Raises OSError."""
 
     def __init__(self, request: Request, secrets: Mapping[str, str]) -> None:
