@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, dataclass_transform
 import msgspec
 from msgspec.structs import astuple
 
-from graft.engine.records import ClusterConfig, LastHeartbeat, Peer, ReleaseFlow, fields_decoder
+from graft.engine.records import ClusterConfig, LastHeartbeat, PeerRun, ReleaseFlow, fields_decoder
 from graft.errors import PlanError
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredPool, ErrorRecord, codec
@@ -186,9 +186,9 @@ class PeerRetry(NamedTuple):
 class CallPeer(Command):
     """Act on another run for a `ready` step, and advance that step (`graft.engine.operations.peers`).
 
-    `was_done` is the `Peer.is_done` that the leader saw. With an `error`, the step fails, and `value` has the details.
+    `was_done` is the `PeerRun.is_done` that the leader saw. With an `error`, the step fails: `value` has the details.
     Otherwise the command performs its `start`, its `message` or the cancellation with the reason `cancel`, if any. Then
-    the step succeeds with `value`, or without one waits for `Peer.topic`. `seen` is the leader's version of that topic.
+    the step succeeds with `value`, or without one waits for `PeerRun.topic`. `seen` is the leader's version of it.
     With `follows_alias`, a message whose signal is closed waits for the peer to end or to reopen it.
     With `retry`, it only reopens the peer, and the leader is asked again.
     """
@@ -200,7 +200,7 @@ class CallPeer(Command):
     ordinal: int
     generation: int
     was_done: bool = False
-    peer: Peer | None = None
+    peer: PeerRun | None = None
     start: PeerStart | None = None
     message: FirstSignal | None = None
     cancel: str | None = None

@@ -569,7 +569,7 @@ STREAM_TOPIC: Final = -2
 REOPEN_TOPIC: Final = -3
 
 
-class Peer(NamedTuple):
+class PeerRun(NamedTuple):
     """The run that a call acts on (`graft.plan.peers`)."""
 
     id: str
@@ -675,7 +675,7 @@ class Step(Record):
     is_tolerated: bool = False  # it failed, and its scope continued
     release: str = ""  # in an app's run: the release that its latest attempt started on
     awaits_claim: bool = False  # its `once` attempt cannot have started yet (`graft.engine.uncertainty`)
-    peer: Peer | None = None
+    peer: PeerRun | None = None
     is_flow_key: bool = False  # of a call: `concurrency_key` is that of the flow that it calls
     node_key: str = ""  # with `is_flow_key`: the key of its node, which it has acquired first and holds until it ends
     heartbeat: LastHeartbeat | None = None  # only until the step finishes

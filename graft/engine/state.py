@@ -236,7 +236,7 @@ class State:
         self.effects: list[Effect] = []
         self.repaired_scopes: list[Scope] = []  # those with a `parking` to which this section has given other code
         self.calls: list[tuple[str, Run, Step | None]] = []  # hooks to start at the end of the entry
-        self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`Peer.is_owned`)
+        self.cancelled_calls: list[Step] = []  # those whose runs are to be cancelled before that (`PeerRun.is_owned`)
         self.superseded_runs: list[tuple[Run, str]] = []  # those to cancel for a call that needs their key, and why
         self.leaving: list[Run] = []  # those that this section has shelved
         self.charges: dict[int, float] = {}  # by run, for `Happened.cost`
@@ -261,7 +261,7 @@ class State:
         self.waits = WaitIndex()
         self.aliases: dict[str, int] = {}  # those of live runs
         self.descendants: dict[int, set[int]] = {}  # `Run.origin` -> the live runs that have it
-        self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `Peer.no` and `Peer.topic`
+        self.peer_calls: dict[int, dict[int, set[StepKey]]] = {}  # live steps, by `PeerRun.no` and `PeerRun.topic`
         self.timers: list[Timer] = []  # engine time
         self.wakes: list[Timer] = []  # wall time
 

@@ -24,7 +24,7 @@ from graft.engine.commands import (
     WakeRuns,
 )
 from graft.engine.engine import TICK_MS, TOO_MANY_RUNS
-from graft.engine.records import Peer, ReleaseFlow
+from graft.engine.records import PeerRun, ReleaseFlow
 from graft.engine.registries import aliases
 from graft.engine.scheduler.fair_queue import AGING_INTERVAL
 from graft.namespaces import namespace_of
@@ -352,7 +352,7 @@ def family():
     shop.work()
     shop.decides.clear()
     start = PeerStart(shop.add_plan(SIGNAL), b"{}", BASE, "", "", False, 10)
-    shop.call(1, Peer("child", 0, is_owned=True), start=start)
+    shop.call(1, PeerRun("child", 0, is_owned=True), start=start)
     shop.decide_all("wait")
     shop.shelve(1, 2)
     return shop
@@ -376,7 +376,7 @@ def test_a_flow_can_signal_a_shelved_run():
     shop = family()
     shop.fill(1)
     shop.work()
-    shop.call(3, Peer("child", 2), message=FirstSignal("m", "go", b"1", "sent"), value=b"null")
+    shop.call(3, PeerRun("child", 2), message=FirstSignal("m", "go", b"1", "sent"), value=b"null")
     assert shop.ended == {"child": "succeeded"}
 
 
@@ -386,12 +386,12 @@ def test_many_callers_of_one_run_wake_in_batches(monkeypatch):
     callers = shop.fill(5)
     shop.work()
     for run in callers:
-        shop.call(run, Peer("child", 2))
+        shop.call(run, PeerRun("child", 2))
     shop.shelve(*callers)
     shop.signal("go", "m", run=2)
     assert len(shop.decides) == 2
     for run in (1, 3):
-        shop.call(run, Peer("child", 2), was_done=run == 1, value=b"null")
+        shop.call(run, PeerRun("child", 2), was_done=run == 1, value=b"null")
     assert shop.apply(RemoveRuns(((2, 1),))).result == []
     shop.reload()
     shop.lead()

@@ -14,7 +14,7 @@ from graft.engine.driver import scheduler
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.state import view
-from graft.engine.records import CHANGES, NONE, ClusterConfig, Peer, ReleaseFlow
+from graft.engine.records import CHANGES, NONE, ClusterConfig, PeerRun, ReleaseFlow
 from graft.engine.scheduler.type_limits import type_pools
 from graft.interfaces import WriteBatch
 from graft.plan import Concurrency, DeclaredPool, ErrorRecord, Node, encode
@@ -147,7 +147,7 @@ class Cluster:
         elif name == "signal":
             self.accept(c.Decided(run, 1, (c.Decision(0, 0, "wait", b"{}"),)))
         elif name == "peer":
-            self.accept(c.CallPeer(run, 0, 0, 1, peer=Peer("r0", 1)))
+            self.accept(c.CallPeer(run, 0, 0, 1, peer=PeerRun("r0", 1)))
         elif name == "parked":
             self.accept(c.AttemptSettled(*self.attempt(run), "failed", error=ErrorRecord(REPLAY, "it differs")))
         return run

@@ -4,7 +4,7 @@ import pytest
 
 from graft.engine.commands import CallPeer, FirstSignal, PeerStart, RemoveRuns, StartRun, SweepRun
 from graft.engine.operations import answers, peers
-from graft.engine.records import REOPEN_TOPIC, STATE_TOPIC, Peer
+from graft.engine.records import REOPEN_TOPIC, STATE_TOPIC, PeerRun
 from graft.engine.registries import aliases
 from graft.plan import Node, encode, plan_hash
 from graft.plan.actions import PeerAction
@@ -57,7 +57,7 @@ class Runs(EngineHarness):
 
     def starting(self, id="child", *, alias="", limit=10, is_owned=False, **fields):
         start = PeerStart(plan_hash(CHILD), b"{}", "", "", alias, True, limit)
-        return self.command(peer=Peer(id, 0, is_owned=is_owned), start=start, **fields)
+        return self.command(peer=PeerRun(id, 0, is_owned=is_owned), start=start, **fields)
 
     def step(self, ordinal=1, run=1):
         return self.state.steps[run, 0, ordinal]
@@ -121,7 +121,7 @@ def test_cancelling_a_call_cancels_only_a_run_that_it_owns(runs, is_owned, statu
 def test_wait_for_a_run_that_has_ended_meanwhile_is_prepared_again(runs):
     runs.begin(call("result"))
     runs.start(CHILD, "other")
-    command = runs.command(peer=Peer("other", 2))
+    command = runs.command(peer=PeerRun("other", 2))
     runs.settle((2, 0, 0))
     runs.drain()
     assert runs.asks_again(command)
@@ -131,8 +131,8 @@ def test_wait_for_a_run_that_has_ended_meanwhile_is_prepared_again(runs):
 def test_wait_for_news_that_has_come_meanwhile_is_prepared_again(runs, topic):
     runs.begin(call("state"))
     runs.start(CHILD, "other")
-    assert runs.asks_again(runs.command(peer=Peer("other", 2, topic=topic), seen=1))
-    assert not runs.asks_again(runs.command(peer=Peer("other", 2, topic=topic), seen=0))
+    assert runs.asks_again(runs.command(peer=PeerRun("other", 2, topic=topic), seen=1))
+    assert not runs.asks_again(runs.command(peer=PeerRun("other", 2, topic=topic), seen=0))
 
 
 def test_awaited_run_is_not_removed_until_its_result_is_read(runs):
@@ -155,7 +155,7 @@ def test_retry_passes_the_effect_to_the_equal_call(runs):
     runs.retry(1, 0, 1)
     runs.activate()
     runs.reload()
-    assert (runs.step().status, runs.step().peer) == ("ready", Peer("child", 2, is_done=True))
+    assert (runs.step().status, runs.step().peer) == ("ready", PeerRun("child", 2, is_done=True))
 
 
 def test_descendants_are_limited_until_they_finish(runs):
@@ -236,7 +236,7 @@ def test_sender_to_an_alias_waits_for_the_end_of_a_run_that_has_closed_the_signa
     runs.begin(call("close", signal="item"), run_id="collector")
     run = runs.begin(start_call("signal"))
     message = FirstSignal("m", "item", b"1", "sent")
-    runs.apply(runs.command(run=run, peer=Peer("collector", 1), message=message, value=b"1", follows_alias=True))
-    assert runs.step(run=run).peer == Peer("collector", 1, topic=REOPEN_TOPIC)
+    runs.apply(runs.command(run=run, peer=PeerRun("collector", 1), message=message, value=b"1", follows_alias=True))
+    assert runs.step(run=run).peer == PeerRun("collector", 1, topic=REOPEN_TOPIC)
     runs.activate()
     assert runs.step(run=run).status == "ready"

@@ -35,7 +35,7 @@ from graft.engine.graph import PlanGraph
 from graft.engine.operations import joint_retries
 from graft.engine.operations.interaction import request_number
 from graft.engine.operations.peers import NO_WAIT, embedded_graph
-from graft.engine.records import END_TOPIC, STATE_TOPIC, Peer, Run, answer_key, digest
+from graft.engine.records import END_TOPIC, STATE_TOPIC, PeerRun, Run, answer_key, digest
 from graft.engine.registries import aliases
 from graft.errors import GraftError, InvalidParams, RequestRejected, RunConflict, UnknownFlow, UnknownRun, UsageError
 from graft.ids import StepKey
@@ -142,7 +142,7 @@ class _Call:
             return self._start()
 
         run = self._find()
-        peer = self._peer = Peer(run.id, run.no)
+        peer = self._peer = PeerRun(run.id, run.no)
         if operation == "find":
             expected = self._text("flow")
             if expected and expected != unqualified(run.name):
@@ -166,7 +166,7 @@ class _Call:
         error = ErrorRecord(error_type, title[:MAX_TEXT], hint)
         return self._new(peer=self._peer, error=error, value=_encode(PeerFailure(run_id, **details)))
 
-    def _result(self, peer: Peer, value: bytes) -> CallPeer:
+    def _result(self, peer: PeerRun, value: bytes) -> CallPeer:
         return self._new(peer=peer, value=value)
 
     # Arguments
@@ -242,7 +242,7 @@ class _Call:
             return None
         existing = self._existing(run_id, alias, message)
         if existing is not None:
-            peer = self._peer = Peer(existing.id, existing.no)
+            peer = self._peer = PeerRun(existing.id, existing.no)
             self._check_is_same(existing, plan, params, given)
             if message is not None:
                 return self._send(peer, existing)
@@ -254,7 +254,7 @@ class _Call:
         is_owned = self._action.cancel_with_parent
         if is_owned is None:
             is_owned = self._action.operation == "run" and not (explicit_id or alias)
-        peer = Peer(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
+        peer = PeerRun(run_id, 0, is_owned=is_owned, topic=self._topic_after(message))
         value = self._immediate_result(peer)
         return self._new(
             peer=peer, start=start, message=message, value=value, seen=self._seen, queueing=self._queueing()
@@ -375,7 +375,7 @@ class _Call:
     def _has_received(self, run: Run, message: FirstSignal | None) -> bool:
         return message is not None and self._has_accepted(run, message) and not self._view.may_resend(run, message.id)
 
-    def _send(self, peer: Peer, run: Run) -> CallPeer | None:
+    def _send(self, peer: PeerRun, run: Run) -> CallPeer | None:
         message = self._message(self._values.plan(run.no).plan, run.base)
         assert message is not None
         if self._action.operation == "request":
@@ -399,13 +399,13 @@ class _Call:
 
     # Outcomes
 
-    def _immediate_result(self, peer: Peer) -> bytes | None:
+    def _immediate_result(self, peer: PeerRun) -> bytes | None:
         """Return the result of an operation that ends with its effect, or None for one that then waits."""
         if self._action.operation == "cancel":
             return b"null"
         return _encode(unqualified(peer.id)) if self._action.operation in ("start", "signal") else None
 
-    def _outcome(self, peer: Peer) -> CallPeer | None:
+    def _outcome(self, peer: PeerRun) -> CallPeer | None:
         """Return the command for a step that has no effect left to perform."""
         self._peer = peer
         if (value := self._immediate_result(peer)) is not None:
@@ -429,12 +429,12 @@ class _Call:
         undo_inputs = UndoInputs(self._view, self._values).capture(run)
         return self._new(peer=peer, retry=PeerRetry(run.generation, reason, undo_inputs))
 
-    def _wait(self, peer: Peer, topic: int, seen: int = 0) -> CallPeer:
+    def _wait(self, peer: PeerRun, topic: int, seen: int = 0) -> CallPeer:
         if self._arguments.get("poll"):
             return self.failure(peers.PENDING, f"run {unqualified(peer.id)} has no news yet")
         return self._new(peer=peer._replace(topic=topic), seen=seen)
 
-    def _reply(self, peer: Peer, run: Run) -> CallPeer | None:
+    def _reply(self, peer: PeerRun, run: Run) -> CallPeer | None:
         message = self._message(self._values.plan(run.no).plan, run.base)
         assert message is not None
         id = message.id.removeprefix(REQUEST_PREFIX)
@@ -469,7 +469,7 @@ class _Call:
             exception=self._values.raised(run.no, run.error),
         )
 
-    def _state(self, peer: Peer, run: Run) -> CallPeer | None:
+    def _state(self, peer: PeerRun, run: Run) -> CallPeer | None:
         after = self._arguments.get("after")
         if after is not None:
             self._check_not_caller(run)

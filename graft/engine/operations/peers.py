@@ -3,8 +3,8 @@
 The leader has prepared the command from an earlier state (`graft.engine.driver.peer_calls`). If that no longer holds,
 because an alias was taken or the awaited news has come, nothing is recorded and the leader is asked again.
 
-`Peer.is_done` records the effect in the step. A repeated command does not match it, and a manual retry passes it to the
-equal call (`graft.engine.operations.reopen`), so neither repeats the effect.
+`PeerRun.is_done` records the effect in the step. A repeated command does not match it, and a manual retry passes it to
+the equal call (`graft.engine.operations.reopen`), so neither repeats the effect.
 """
 
 from __future__ import annotations
@@ -21,7 +21,18 @@ from graft.engine.backlog import moves
 from graft.engine.commands import AnswerWait, CallPeer, CancelRun, PeerStart, RetryRun, StartRun
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.operations import answers, joint_retries, removal
-from graft.engine.records import END_TOPIC, NONE, RAISED, REOPEN_TOPIC, STATE_TOPIC, Peer, Run, Step, id_key, value_key
+from graft.engine.records import (
+    END_TOPIC,
+    NONE,
+    RAISED,
+    REOPEN_TOPIC,
+    STATE_TOPIC,
+    PeerRun,
+    Run,
+    Step,
+    id_key,
+    value_key,
+)
 from graft.engine.registries import aliases
 from graft.engine.registries.deployments import NO_PLAN
 from graft.engine.scheduler import admission, pools
@@ -63,7 +74,7 @@ def embedded_graph(plan: str) -> PlanGraph:
     return plan_graph(decode(data), hash_of_encoded(data))
 
 
-def start_command(peer: Peer, command: CallPeer) -> StartRun:
+def start_command(peer: PeerRun, command: CallPeer) -> StartRun:
     """Return the start that a command with a `start` stands for."""
     start = command.start
     assert start is not None, f"{command} starts no run"
@@ -79,7 +90,7 @@ def start_command(peer: Peer, command: CallPeer) -> StartRun:
     )
 
 
-def answer_command(peer: Peer, command: CallPeer) -> AnswerWait:
+def answer_command(peer: PeerRun, command: CallPeer) -> AnswerWait:
     """Return the delivery that a command with a `message` stands for."""
     message = command.message
     assert message is not None, f"{command} has no message"
@@ -88,7 +99,7 @@ def answer_command(peer: Peer, command: CallPeer) -> AnswerWait:
     )
 
 
-def retry_command(peer: Peer, command: CallPeer) -> RetryRun:
+def retry_command(peer: PeerRun, command: CallPeer) -> RetryRun:
     """Return the retry that a command with a `retry` stands for."""
     assert command.retry is not None, f"{command} retries no run"
     return RetryRun(peer.no, NONE, NONE, *command.retry)
@@ -139,7 +150,7 @@ def apply(s: State, command: CallPeer, handlers: Handlers) -> str | None:
     return None
 
 
-def _set_peer(s: State, step: Step, peer: Peer | None) -> None:
+def _set_peer(s: State, step: Step, peer: PeerRun | None) -> None:
     s.index_peer(step, is_live=False)
     s.edit(step)
     step.peer = peer
@@ -161,7 +172,7 @@ def _conflict(s: State, step: Step, title: str, hint: str = "", failure: PeerFai
         _fail(s, step, ErrorRecord(CONFLICT, title, hint), msgspec.json.encode(failure or PeerFailure()))
 
 
-def _wait(s: State, step: Step, peer: Peer, seen: int) -> None:
+def _wait(s: State, step: Step, peer: PeerRun, seen: int) -> None:
     """Have a step wait, unless its topic has had news since the leader looked."""
     run = s.unfinished_run(peer.no)
     if run is None or not _is_unchanged(run, peer.topic, seen):
@@ -179,7 +190,7 @@ def _is_unchanged(run: Run, topic: int, seen: int) -> bool:
 # The operations. Each returns the peer with which the step continues, or None if it has dealt with the step.
 
 
-def _start(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handlers) -> Peer | None:
+def _start(s: State, step: Step, peer: PeerRun, command: CallPeer, handlers: Handlers) -> PeerRun | None:
     starter = s.run_of(step)
     start = command.start
     assert start is not None
@@ -233,7 +244,7 @@ def _register(s: State, action: PeerAction, start: PeerStart) -> None:
         removal.set_retention(s, graph.plan.stored_name, action.retention)
 
 
-def _send(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handlers) -> Peer | None:
+def _send(s: State, step: Step, peer: PeerRun, command: CallPeer, handlers: Handlers) -> PeerRun | None:
     answer = answer_command(peer, command)
     if answers.is_duplicate(s, answer):
         # Another sender has used this id, so there may be a reply already.
@@ -259,14 +270,14 @@ def _send(s: State, step: Step, peer: Peer, command: CallPeer, handlers: Handler
     return None
 
 
-def _cancel(s: State, step: Step, peer: Peer, reason: str, handlers: Handlers) -> Peer | None:
+def _cancel(s: State, step: Step, peer: PeerRun, reason: str, handlers: Handlers) -> PeerRun | None:
     if handlers.cancel(CancelRun(peer.no, NONE, NONE, reason)) is None:
         return peer._replace(is_done=True)
     _ask_again(s, step)
     return None
 
 
-def _retry(s: State, step: Step, peer: Peer, command: RetryRun, handlers: Handlers) -> None:
+def _retry(s: State, step: Step, peer: PeerRun, command: RetryRun, handlers: Handlers) -> None:
     """Reopen the failed child that a step awaits, and have the leader look at it again."""
     _set_peer(s, step, peer)
     child = s.runs.get(peer.no)
