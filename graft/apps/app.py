@@ -16,6 +16,7 @@ from graft.apps.presence import Presence
 from graft.apps.releases import default_release, source_digest
 from graft.errors import UsageError
 from graft.plan.apps import app_base, check_app_name, check_release
+from graft.plan.durations import Duration
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
 from graft.plan.types import parse_duration
 from graft.sdk.arguments import Data, Server
@@ -84,7 +85,7 @@ class App:
         namespace: str | None = None,
         release: str | None = None,
         max_steps: int = DEFAULT_MAX_STEPS,
-        drain: float | str | timedelta = DEFAULT_DRAIN_SECONDS,
+        drain: Duration = DEFAULT_DRAIN_SECONDS,
         retention: Mapping[str, int | str | timedelta] | None = None,
     ) -> None:
         check_app_name(name)

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from graft.async_flows.scopes import to_seconds
 from graft.async_flows.specs import BuiltIn, StepSpec
 from graft.plan import Node
+from graft.plan.durations import to_seconds
 from graft.plan.quantities import MAX_DURATION_MS
 from graft_dsl.python.verbs import sleep
 

@@ -9,30 +9,15 @@ import asyncio
 import inspect
 import math
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
 from types import TracebackType
 from typing import Self, TypeVarTuple, cast
 
 from graft.async_flows.cancellation import CancelStatus, Interruption
 from graft.async_flows.loop import Task
 from graft.async_flows.step_loop import ScopeDeadline, StepLoop, current_task
-from graft.plan.quantities import duration_ms
+from graft.plan.durations import Duration, to_seconds
 
 Args = TypeVarTuple("Args")
-Duration = float | str | timedelta
-
-
-def to_seconds(duration: Duration) -> float:
-    """Convert seconds, a timedelta or a string such as "30s". Raises ValueError or TypeError."""
-    if isinstance(duration, str):
-        try:
-            return duration_ms(duration) / 1000
-        except ValueError as error:
-            raise ValueError(f"{duration!r} is {error}") from None
-    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or math.isnan(seconds):
-        raise TypeError(f'expected seconds, a timedelta or a string such as "30s", got {duration!r}')
-    return seconds
 
 
 class CancelScope:

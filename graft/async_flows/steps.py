@@ -16,11 +16,11 @@ from graft.async_flows.cancellation import CancelStatus, cancelled_error
 from graft.async_flows.exceptions import with_origin
 from graft.async_flows.loop import StepWaiter, Task
 from graft.async_flows.pending import CallOutcome, Delay, Sleep, StepCall
-from graft.async_flows.scopes import to_seconds
 from graft.async_flows.signatures import split_call
 from graft.async_flows.specs import UNDO_PREFIX, StepSpec, Undo
 from graft.async_flows.step_loop import StepLoop, current_task
 from graft.plan.defaults import DEFAULTS_ARGUMENT, default_values, without_marks
+from graft.plan.durations import to_seconds
 from graft_dsl.python.options import without_using
 from graft_dsl.python.snapshots import snapshot
 

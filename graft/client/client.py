@@ -95,6 +95,7 @@ from graft.errors import AbsentValue, GraftError, UnknownRun, UsageError, too_ol
 from graft.namespaces import DEFAULT_NAMESPACE, validate_namespace
 from graft.plan import Plan, encode
 from graft.plan.deployment import TIMESTAMPED_SINCE, DeclaredSchedule, RunRetention, encode_schedule, encode_trigger
+from graft.plan.durations import Duration, argument_seconds
 from graft.plan.queueing import Delay, Tenant
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
@@ -126,6 +127,8 @@ def remote(method: F) -> F:
         for name, value in bound.arguments.items():
             if value and isinstance(value, str) and declared.parameters[name].annotation == "Sequence[str]":
                 raise UsageError(f"`{name}` must be a list, not a string", hint=f"pass [{value!r:.80}]")
+            if declared.parameters[name].annotation == "Duration":
+                bound.arguments[name] = argument_seconds(name, value)
         result = await bound.arguments.pop("self")._request(method.__name__, **bound.arguments)
         return None if declared.return_annotation == "None" else result
 
@@ -150,6 +153,7 @@ class Client:
     the run's history along with the caller's name. `stale=True` reads the connected member's state without a quorum, so
     the result may be out of date. If you stop iterating over a stream early, close it with `contextlib.aclosing`.
     A `run_id` may also be `@NAME`, for the run that this alias names when the method is called.
+    A timeout, such as `wait_seconds`, also takes a `timedelta` or a string such as `"30s"`.
 
     Args:
         *addresses: Members as `HOST:PORT`, or a local socket as `unix:PATH`. Each may be a comma-separated list.
@@ -173,8 +177,8 @@ class Client:
         self,
         *addresses: str,
         security: ClientSecurity | None = None,
-        patience_seconds: float = RETRY_SECONDS,
-        call_seconds: float = CALL_SECONDS,
+        patience_seconds: Duration = RETRY_SECONDS,
+        call_seconds: Duration = CALL_SECONDS,
         limits: Limits | None = None,
         read: Literal["linearizable", "lease", "stale"] = "linearizable",
         namespace: str = DEFAULT_NAMESPACE,
@@ -183,7 +187,8 @@ class Client:
         self._read = pb.Read.Value(read.upper())
         self._addresses = parse_addresses(addresses)
         self._security = security
-        self._retry_seconds, self._call_seconds = patience_seconds, call_seconds
+        self._retry_seconds = argument_seconds("patience_seconds", patience_seconds)
+        self._call_seconds = argument_seconds("call_seconds", call_seconds)
         self._limits = Limits() if limits is None else limits
         self._stack = AsyncExitStack()
         self._open: ClientCalls | None = None
@@ -557,7 +562,7 @@ class Client:
 
     @remote
     async def wait_many(
-        self, run_ids: Sequence[str], wait_seconds: float = 0.0, *, log_run_ids: Sequence[str] = ()
+        self, run_ids: Sequence[str], wait_seconds: Duration = 0.0, *, log_run_ids: Sequence[str] = ()
     ) -> Sequence[RunOutcome]:
         """Return the outcomes of those of up to 1000 runs that have finished, with their outputs.
 
@@ -566,7 +571,7 @@ class Client:
 
         Args:
             run_ids: The ids of the runs. Aliases are not resolved.
-            wait_seconds: How long to wait (at most 60) if there is no outcome. A blocked run does not end the wait.
+            wait_seconds: How long to wait (at most 60s) if there is no outcome. A blocked run does not end the wait.
             log_run_ids: Further runs, which are also reported as soon as they may have log lines.
         """
 
@@ -675,16 +680,16 @@ class Client:
             after = page.next_after(after)
 
     @remote
-    async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
-        """Return a run's published state. Wait up to `wait_seconds` (at most 60) for a version beyond `after`."""
+    async def published(self, run_id: str, after: int = 0, wait_seconds: Duration = 0.0) -> PublishedView:
+        """Return a run's published state. Wait up to `wait_seconds` (at most 60s) for a version beyond `after`."""
 
     @remote
-    async def reply(self, run_id: str, id: str, wait_seconds: float = 0.0) -> ReplyView:
-        """Return the outcome of a request. Wait up to `wait_seconds` (at most 60) while it is pending."""
+    async def reply(self, run_id: str, id: str, wait_seconds: Duration = 0.0) -> ReplyView:
+        """Return the outcome of a request. Wait up to `wait_seconds` (at most 60s) while it is pending."""
 
     @remote
-    async def stream_page(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> StreamPage:
-        """Return up to 1000 stream items after an offset. Wait up to `wait_seconds` (at most 60) if there are none."""
+    async def stream_page(self, run_id: str, after: int = 0, wait_seconds: Duration = 0.0) -> StreamPage:
+        """Return up to 1000 stream items after an offset. Wait up to `wait_seconds` (at most 60s) if there are none."""
 
     # Operations
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import secrets
 import sys
@@ -99,12 +98,6 @@ def resolve_location(data: Data, server: Server, namespace: str | None) -> Locat
     }
     no_tls = os.environ.get("GRAFT_NO_TLS") == "1"
     return Location(servers=servers, no_tls=no_tls, namespace=namespace, inherited=frozenset(files), **files)
-
-
-def check_timeout(seconds: float | None) -> float | None:
-    if seconds is not None and (not isinstance(seconds, (int, float)) or math.isnan(seconds)):
-        raise TypeError(f"`timeout` must be a number of seconds, not {seconds!r:.80}")
-    return seconds
 
 
 def message_of(name: str | UUID, data: Any, id: str | None, *, is_request: bool) -> Message:

@@ -15,6 +15,7 @@ from graft.api.starts import Message, new_run_id
 from graft.api.validation import validate_run_id
 from graft.errors import ErrorCode, RunConflict, UnknownRun, UsageError
 from graft.import_aliases import keep_released_names
+from graft.plan.durations import Duration, check_timeout
 from graft.plan.queueing import Delay, Queueing, Tenant, parse_queueing
 from graft.platform.wall_clock import now_ms
 from graft.programs.records import Program
@@ -27,7 +28,7 @@ from graft.sdk.apps import (
     locate,
     locate_app_file,
 )
-from graft.sdk.arguments import Data, RunName, Server, check_caller, check_timeout, message_of, run_name
+from graft.sdk.arguments import Data, RunName, Server, check_caller, message_of, run_name
 from graft.sdk.calls import call, post, transfer_directory
 from graft.sdk.django_tests import warn_if_test_database_is_active
 from graft.sdk.flow_steps import step_in_flows
@@ -272,7 +273,7 @@ def request_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     returns: type[R],
     **options: Unpack[_StartOptions],
 ) -> R: ...
@@ -287,7 +288,7 @@ def request_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     returns: Any = Any,
     **options: Unpack[_StartOptions],
 ) -> Any: ...
@@ -301,7 +302,7 @@ def request_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     returns: Any = Any,
     **options: Unpack[_StartOptions],
 ) -> Any:
@@ -328,7 +329,7 @@ async def arequest_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: type[R],
     **options: Unpack[_StartOptions],
 ) -> R: ...
@@ -343,7 +344,7 @@ async def arequest_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: Any = Any,
     **options: Unpack[_StartOptions],
 ) -> Any: ...
@@ -358,7 +359,7 @@ async def arequest_with_start(
     alias: str | None = None,
     params: Params = None,
     request_id: str | None = None,
-    timeout: float | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
+    timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `request_with_start`
     returns: Any = Any,
     **options: Unpack[_StartOptions],
 ) -> Any:

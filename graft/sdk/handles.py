@@ -14,15 +14,17 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 from uuid import UUID
 
 from graft.api import operations
+from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
 from graft.errors import UnknownRun
 from graft.expressions.dataflow import uses_pickle
 from graft.import_aliases import keep_released_names
+from graft.plan.durations import Duration, check_timeout
 from graft.plan.tags import escape, has_tags
 from graft.programs.results import ResultType
 from graft.safe_text import plain_text
 from graft.sdk.apps import apps_at, check_may_block
-from graft.sdk.arguments import check_timeout, message_of
+from graft.sdk.arguments import message_of
 from graft.sdk.calls import call, transfer_directory
 from graft.sdk.messages import Failure, Outputs
 from graft.sdk.processes import notify
@@ -51,7 +53,7 @@ else:
 T = TypeVar("T")
 
 
-class AsyncRun(Generic[R]):
+class AsyncRun(AsyncHandle[R]):
     """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
 
     Cancelling a method does not cancel the run.
@@ -82,9 +84,9 @@ class AsyncRun(Generic[R]):
         if line.time >= self._since:
             notify(plain_text(f"[{line.path}] {line.text}"))
 
-    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - shared with `Run`
+    async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109 - shared with `Run`
         """Wait for the result. See `Run.result`."""
-        return cast("R", await self._result(timeout, resume=True))
+        return cast("R", await self._result(check_timeout(timeout), resume=True))
 
     async def _result(self, seconds: float | None, *, resume: bool) -> Any:
         if seconds != 0:
@@ -170,12 +172,12 @@ class AsyncRun(Generic[R]):
         await self._call("submit", operations.Signal(self.id, name, payload, id, changed_fields=changed_fields(data)))
 
     @overload
-    async def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState: ...  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: Duration | None = None) -> PublishedState: ...  # noqa: ASYNC109
     @overload
-    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
     @overload
-    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any) -> Any: ...  # noqa: ASYNC109
-    async def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any = Any) -> Any:  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any) -> Any: ...  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:  # noqa: ASYNC109
         """Return the published state. See `Run.state`."""
         if after is not None:
             after = check_after(after)
@@ -192,7 +194,7 @@ class AsyncRun(Generic[R]):
         data: Any = None,
         *,
         id: str | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `Run`
         returns: type[T],
     ) -> T: ...
     @overload
@@ -202,7 +204,7 @@ class AsyncRun(Generic[R]):
         data: Any = None,
         *,
         id: str | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `Run`
         returns: Any = Any,
     ) -> Any: ...
     async def request(
@@ -211,7 +213,7 @@ class AsyncRun(Generic[R]):
         data: Any = None,
         *,
         id: str | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 - shared with `Run`
+        timeout: Duration | None = None,  # noqa: ASYNC109 - shared with `Run`
         returns: Any = Any,
     ) -> Any:
         """Send a request, and return its reply. See `Run.request`."""
@@ -275,6 +277,8 @@ class Run(Generic[R]):
     A method that waits for the run or changes it also resumes it, if it was interrupted. For type checkers, `Run[R]`
     is a run whose result has the type `R`.
 
+    A `timeout` is a number of seconds, a `timedelta` or a string such as `"3d"`.
+
     Attributes:
         id: The id of the run, for `get_run` and the command line.
     """
@@ -285,13 +289,13 @@ class Run(Generic[R]):
     def __repr__(self) -> str:
         return f"<graft.Run {self.id}>"
 
-    def result(self, timeout: float | None = None) -> R:
+    def result(self, timeout: Duration | None = None) -> R:
         """Wait until the run finishes, and return what its flow returns. Step output is printed on standard error.
 
         Raises:
             RunFailed: If the run failed, timed out or was cancelled.
             RunBlocked: If it needs an operator to resolve or retry a step.
-            TimeoutError: If it has not finished after `timeout` seconds. The run continues.
+            TimeoutError: If it has not finished within `timeout`. The run continues.
         """
         return complete(self._run.result(timeout))
 
@@ -345,12 +349,12 @@ class Run(Generic[R]):
         complete(self._run.signal(name, data, id=id))
 
     @overload
-    def state(self, *, after: int | None = None, timeout: float | None = None) -> PublishedState: ...
+    def state(self, *, after: int | None = None, timeout: Duration | None = None) -> PublishedState: ...
     @overload
-    def state(self, *, after: int | None = None, timeout: float | None = None, returns: type[T]) -> T: ...
+    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...
     @overload
-    def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any) -> Any: ...
-    def state(self, *, after: int | None = None, timeout: float | None = None, returns: Any = Any) -> Any:
+    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any) -> Any: ...
+    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:
         """Return the fields that the flow has set with `graft.publish`. This runs none of the flow's code.
 
         It first waits up to 5 seconds for the flow to react to its start, and to the signals that it has been given.
@@ -358,7 +362,7 @@ class Run(Generic[R]):
 
         Args:
             after: The `version` of an earlier state. Wait until there is a later one, or the run has finished.
-            timeout: How many seconds to wait for that, before raising TimeoutError.
+            timeout: How long to wait for that, before raising TimeoutError.
             returns: A type, such as a dataclass, to convert the table of fields to. The result is then an instance of
                 it, without `version`, `is_finished` and `is_behind`.
 
@@ -369,14 +373,14 @@ class Run(Generic[R]):
 
     @overload
     def request(
-        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: type[T]
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: Duration | None = None, returns: type[T]
     ) -> T: ...
     @overload
     def request(
-        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: Any = Any
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: Duration | None = None, returns: Any = Any
     ) -> Any: ...
     def request(
-        self, name: str, data: Any = None, *, id: str | None = None, timeout: float | None = None, returns: Any = Any
+        self, name: str, data: Any = None, *, id: str | None = None, timeout: Duration | None = None, returns: Any = Any
     ) -> Any:
         """Send a request to an async flow, and return its reply.
 
@@ -384,7 +388,7 @@ class Run(Generic[R]):
             name: The name in `graft.requests`.
             data: The payload.
             id: An idempotency key. A repeated request is not handled again, and gets the same reply.
-            timeout: How many seconds to wait for the reply.
+            timeout: How long to wait for the reply.
             returns: The type to convert the reply to. By default, it stays JSON data.
 
         Raises:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from attrs import Factory, evolve, field, frozen
 
 from graft.errors import GraftError, UsageError
+from graft.plan.durations import Duration
 from graft.sim.flow.cases import CaseResult
 from graft.sim.flow.cooperation.interaction import Reply
 from graft.sim.flow.invariants import StepMeasures
@@ -28,7 +29,6 @@ from graft.use_cases.simulation.played_runs import (
 )
 from graft.use_cases.simulation.scripted_answers import (
     Approval,
-    Duration,
     Request,
     RunName,
     Signal,

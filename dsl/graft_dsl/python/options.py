@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from datetime import timedelta
 from typing import Any, Literal, NoReturn, TypedDict
 
+from graft.plan.durations import Duration
 from graft_dsl.python.recording import in_async_flow, recording
 from graft_dsl.python.references import Misuse, Reference
 from graft_dsl.python.runtime import get_runtime
 from graft_dsl.suggest import closest
 
-Duration = str | float | timedelta
 Table = Mapping[str, Any]
 
 

@@ -15,12 +15,12 @@ from graft.api.validation import validate_run_id
 from graft.async_flows.interaction import calling_loop
 from graft.async_flows.peers.handles import RunHandle
 from graft.async_flows.peers.steps import PeerStep, check_returns, message_arguments
-from graft.async_flows.scopes import Duration
 from graft.async_flows.specs import PeerCall, StartableFlow
 from graft.async_flows.steps import check_awaited
 from graft.errors import InvalidParams, UsageError
 from graft.plan.actions import PeerOperation
 from graft.plan.calls import check_signal_name
+from graft.plan.durations import Duration
 from graft.plan.peers import ALIAS_PREFIX, PARAM_PREFIX
 from graft.plan.queueing import parse_queueing
 from graft_dsl.grammar.names import flow_name

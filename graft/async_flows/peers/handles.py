@@ -7,12 +7,13 @@ from collections.abc import Awaitable
 from typing import Any, Final, NoReturn
 from uuid import UUID
 
+from graft.api.handles import AsyncHandle
 from graft.api.interaction import check_after
 from graft.async_flows.interaction import calling_loop
 from graft.async_flows.peers.steps import PeerStep, check_returns, message_arguments
-from graft.async_flows.scopes import Duration
 from graft.async_flows.specs import PeerCall, StartableFlow
 from graft.errors import UsageError
+from graft.plan.durations import Duration
 from graft.values import CodecError, register_codec
 
 _ONLY_OPERATORS: Final = "that is for operators; a flow can send a signal or a request, which the other flow waits for"
@@ -28,7 +29,7 @@ _INSTEAD: Final = {
 }
 
 
-class RunHandle:
+class RunHandle(AsyncHandle[Any]):
     """A `graft.AsyncRun` whose methods are steps of the calling flow.
 
     Attributes:

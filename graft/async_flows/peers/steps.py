@@ -10,13 +10,14 @@ import msgspec
 
 from graft.async_flows.interaction import encode_for_callers
 from graft.async_flows.pending import StepCall
-from graft.async_flows.scopes import Duration, fail_after, to_seconds
+from graft.async_flows.scopes import fail_after
 from graft.async_flows.specs import PeerCall, StepSpec
 from graft.async_flows.step_loop import StepLoop
 from graft.async_flows.steps import FlowAwaitable, await_call, check_awaited, prepare_call
 from graft.errors import UsageError
 from graft.plan.calls import REQUEST_NAME, invalid_request_name, signal_text
 from graft.plan.defaults import CHANGED_ARGUMENT, PATHS_ARGUMENT
+from graft.plan.durations import Duration, check_timeout
 from graft.plan.peers import MAX_MESSAGE_BYTES
 from graft.plan.tags import escape_input
 from graft.values.defaults import changed_fields, default_paths
@@ -51,10 +52,10 @@ class PeerStep(FlowAwaitable):
         self._loop = loop
         self._number = 0
         self._wrap = wrap
-        self._seconds = None if timeout is None else to_seconds(timeout)
+        self._seconds = check_timeout(timeout)
         spec = StepSpec(sanitize_name(name), target, {})
         spec.add_arguments(dict(arguments))
-        if self._seconds is not None and self._seconds <= 0:
+        if self._seconds == 0:
             # A cancel scope would expire before the step has looked at the run.
             spec.arguments["poll"] = True
             self._seconds = None

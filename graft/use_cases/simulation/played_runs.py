@@ -36,6 +36,7 @@ from graft.ids import HOOK_MARK
 from graft.plan import ErrorRecord, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.calls import REQUEST_PREFIX, is_async, needs_coroutine
+from graft.plan.durations import Duration
 from graft.plan.hooks import step_name as hook_name
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.sim_settings import Expectation, OtherFlow, OtherRunSpec, Services, Simulation
@@ -58,7 +59,7 @@ from graft.use_cases.simulation.flow_mocks import FlowReplacer, MockableFlow, st
 from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import CallingLine, NamedFlow, compile_mocked, to_flow_value, validated
 from graft.use_cases.simulation.other_flows import OtherRun, compile_other_flow, with_other_flows
-from graft.use_cases.simulation.scripted_answers import Answer, Approval, Duration, ScriptedAnswers, microseconds
+from graft.use_cases.simulation.scripted_answers import Answer, Approval, ScriptedAnswers, microseconds
 from graft.use_cases.simulation.service_literals import valid_services
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import msgspec
 from attrs import Factory, field, frozen
 
-from graft.async_flows.scopes import to_seconds
 from graft.engine import Applied
 from graft.engine.commands import AnswerWait
 from graft.engine.driver.state.answers import check_signal, encode_payload, form_answer, request_id, signal_name
@@ -18,6 +16,7 @@ from graft.engine.records import NONE
 from graft.errors import GraftError, UsageError
 from graft.plan.actions import WaitAction
 from graft.plan.calls import REQUEST_PREFIX, signal_text
+from graft.plan.durations import Duration, to_seconds
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.tags import escape_input
 from graft.sim.flow.interfaces import KnownOutcome
@@ -30,7 +29,6 @@ from graft.worker.assignment import Assignment, Outcome
 from graft_dsl.grammar.names import flow_name
 from graft_dsl.python.steps import FlowFunction
 
-Duration = float | str | timedelta
 RunName = str | FlowFunction
 """The id of a run, its alias with `@`, or its flow."""
 
