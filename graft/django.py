@@ -10,7 +10,6 @@ The async ORM sends its queries to a thread of asgiref. Like Django's ASGI handl
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -18,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from graft.apps import app as guest
+from graft.apps import app as generic
+from graft.apps import logger
 from graft.usercode import Context
 
 try:
@@ -41,10 +41,8 @@ SMALL_POOL: Final = (
     "until it ends. Steps and requests may time out: raise the pool's `max_size`, or lower the app's `max_steps`."
 )
 
-logger = logging.getLogger("graft.app")
 
-
-class App(guest.App):
+class App(generic.App):
     """A `graft.App` whose tasks can use Django's ORM, sync or async. It takes the same arguments.
 
     Each step opens its own database connections, which are closed when it ends. Under `testing()`, steps use the
@@ -90,7 +88,7 @@ class App(guest.App):
                 logger.warning(SMALL_POOL, alias, size, self.name, self.max_steps)
         return super().offer()
 
-    def testing(self) -> guest.AppTest:
+    def testing(self) -> generic.AppTest:
         """Enter the app on a private, temporary engine, with the databases of the current Django test."""
         return _DjangoTest(self)
 
@@ -160,12 +158,12 @@ class _StepScope:
             raise RuntimeError("the test ended before this step could use its database")
 
 
-class _DjangoTest(guest.AppTest):
+class _DjangoTest(generic.AppTest):
     """The context manager that `App.testing` returns."""
 
     _app: App
 
-    def __enter__(self) -> guest.App:
+    def __enter__(self) -> generic.App:
         wrappers = connections.all()
         super().__enter__()
         self._app._test = _TestConnections(wrappers)
@@ -176,7 +174,7 @@ class _DjangoTest(guest.AppTest):
             super().__exit__(*exception)
             test.end(self._app.drain_seconds)
 
-    async def __aenter__(self) -> guest.App:
+    async def __aenter__(self) -> generic.App:
         # Django runs an async test on a loop in another thread, and `sync_to_async` leads back to the test's.
         wrappers = await sync_to_async(connections.all)() if _is_on_asyncio() else connections.all()
         await super().__aenter__()

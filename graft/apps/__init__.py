@@ -1,1 +1,9 @@
-"""`graft.App`, which makes the user's own process a worker. Graft is a guest there, and leaves the process as it is."""
+"""`graft.App`, which makes the user's own process a worker. Graft is a guest there, and leaves the process as it is.
+
+The member's side is `graft.dispatch.apps`. See docs/internals/apps.md and docs/internals/guest-workers.md.
+"""
+
+import logging
+
+# Users configure this logger by its name, so the name does not follow the package's.
+logger = logging.getLogger("graft.app")

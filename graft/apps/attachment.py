@@ -15,6 +15,7 @@ import trio
 from attrs import frozen
 
 from graft.api.deployments import Deploy
+from graft.apps import logger
 from graft.apps.attempts import WorkerState
 from graft.apps.files import KEEP_SECONDS, WorkerFiles
 from graft.apps.session import WorkerSession
@@ -40,7 +41,6 @@ OUTLASTED_DRAIN: Final = (
 )
 UNCOMMITTED: Final = "No member has confirmed the outcome of the step %s in run %s, and the worker is leaving."
 
-logger = logging.getLogger("graft.app")
 
 MIN_BACKOFF_SECONDS: Final = 0.05
 MAX_BACKOFF_SECONDS: Final = 5.0

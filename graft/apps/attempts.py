@@ -9,7 +9,6 @@ functions of flows, are cancelled instead. They count as settled as soon as thei
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ import trio
 from attrs import Factory, define
 from msgspec.structs import replace
 
+from graft.apps import logger
 from graft.apps.files import WorkerFiles
 from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord
@@ -32,8 +32,6 @@ from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire, wire
 from graft.worker.logs.store import StepLog
 from graft.worker.worker import Worker
-
-logger = logging.getLogger("graft.app")
 
 MAX_UNSENT_LOG_BYTES: Final = 32 << 20  # while more than this is waiting to be sent, log lines are discarded
 MAX_HELD_LOG_BYTES: Final = 1 << 20  # the same for one attempt without a stream

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 from graft.api import exit_codes
 from graft.api.protocol import Service
+from graft.apps import logger
 from graft.client import Client
 from graft.errors import UsageError
 from graft.member.embedded.socket import short_path
@@ -21,8 +21,6 @@ from graft.use_cases.location import Location
 from graft.use_cases.succession import replace_older_daemon
 from graft.version import __version__
 from graft.worker.hosts import app_wire
-
-logger = logging.getLogger("graft.app")
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import trio
 
+from graft.apps import logger
 from graft.async_flows.exceptions import chain_of, origin_of
 from graft.async_flows.values.task_frames import append_task_frames
 from graft.engine.commands import RULES
@@ -32,8 +33,6 @@ from graft.worker.logs.redaction import Redactor
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import StepRun, running_step
 from graft.worker.python.sentry_scopes import adopt_scope, isolation_scope
-
-logger = logging.getLogger("graft.app")
 
 MAX_FAILED_SCOPES: Final = 256
 

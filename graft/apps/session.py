@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import AsyncIterable, Callable, Iterable
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Self
 import trio
 from msgspec.structs import replace
 
+from graft.apps import logger
 from graft.apps.attempts import Identity, ReceivedAttempt, WorkerState
 from graft.errors import GraftError, StorageError, Unreachable
 from graft.plan.apps import NO_WORKER
@@ -24,8 +24,6 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.worker.assignment import Outcome, without_files
 from graft.worker.hosts import app_wire, wire
 from graft.worker.hosts.exchange import AttemptReceiver
-
-logger = logging.getLogger("graft.app")
 
 
 class WorkerSession:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
-import logging
 import os
 import select
 import tempfile
@@ -22,6 +21,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 import trio
 from attrs import evolve
 
+from graft.apps import logger
 from graft.errors import GraftError, UsageError
 from graft.platform.mounts import network_storage_warning
 from graft.sdk.waiters import BLOCKING, Waiter, is_trio
@@ -39,8 +39,6 @@ Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
 
 RESTART_SECONDS: Final = 5.0  # after the worker has failed
 EXIT_SECONDS: Final = 3.0  # how long an exiting process waits for a worker to report, in addition to its drain
-
-logger = logging.getLogger("graft.app")
 
 
 class Declarations(Protocol):

@@ -1,1 +1,1 @@
-"""Application logic shared by the front ends: loading flows, connecting to a service and operating on runs."""
+"""The use cases that the front ends share: loading flows, connecting to a service and operating on runs."""

@@ -9,7 +9,6 @@ connections of its lifespan.
 
 from __future__ import annotations
 
-import logging
 import signal
 import socket
 import sys
@@ -22,6 +21,7 @@ import trio
 from attrs import frozen
 from msgspec.structs import replace
 
+from graft.apps import logger
 from graft.apps.children.child import EXIT_SECONDS, Child, ChildAttempt
 from graft.apps.children.messages import Setup
 from graft.apps.logs import log_failure
@@ -38,8 +38,6 @@ from graft.worker.heartbeat import ProgressNote, describe_missed_heartbeat
 from graft.worker.hosts.losses import KILLED_HINT
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.python.sentry_scopes import isolate_scopes
-
-logger = logging.getLogger("graft.app")
 
 # With `faulthandler`, a task that crashes prints its Python stack.
 COMMAND: Final = (sys.executable, "-P", "-X", "faulthandler", "-m", "graft.apps.children")
