@@ -67,7 +67,7 @@ async def test_call_returns_when_one_of_its_runs_finishes(tmp_path):
         assert [(outcome.run_id, outcome.outputs, outcome.is_log_empty) for outcome in received] == [
             (run_ids[1], {"n": 7}, True)
         ]
-        assert list(await client.wait_many(run_ids, 60)) == received
+        assert list(await client.wait_many(run_ids, "1m")) == received
         with pytest.raises(UsageError, match="cannot wait for 1001 runs"):
             await client.wait_many(["r"] * (MAX_AWAITED_RUNS + 1))
 
