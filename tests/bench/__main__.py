@@ -1,4 +1,7 @@
-"""Benchmark runner (`python -m tests.bench [NAME …]`). Each benchmark runs in a fresh process."""
+"""Benchmark runner (`python -m tests.bench [NAME …]`). Each benchmark runs in a fresh process.
+
+Data is synced to disk under TMPDIR. Set `TMPDIR=/dev/shm` to exclude that cost.
+"""
 
 from __future__ import annotations
 

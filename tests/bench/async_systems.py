@@ -1,4 +1,7 @@
-"""The systems that `bench_async` compares, and how to start each of them."""
+"""The systems that `bench_async` compares, and how to start each of them.
+
+The `old-` systems are the previous release, extracted from the git history and run with the installed dependencies.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from tests.bench import async_workloads, restate_server
 from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_batch
 from tests.bench.members import descendants
 from tests.chaos.fleet import ROOT
-from tests.compatibility.releases import FOURTH, check_out
+from tests.compatibility.releases import PREVIOUS, check_out
 from tests.support.waiting import until_sync
 
 
@@ -26,20 +29,22 @@ class System(NamedTuple):
     title: str
     source: str  # of workload.py
     runner: str = "graft"  # the first argument of deployed_caller.py
-    is_deployed: bool = False
+    has_server: bool = False  # one `graft serve`, with plaintext on loopback
     release: str = ""  # empty for this checkout
 
 
 SYSTEMS: Final = {
     "library": System("Library", async_workloads.ASYNC),
-    "old-library": System(f"Library at {FOURTH}", async_workloads.ASYNC, release=FOURTH),
-    "deployed": System("Deployed", async_workloads.ASYNC, is_deployed=True),
-    "old-deployed": System(f"Deployed at {FOURTH}", async_workloads.ASYNC, is_deployed=True, release=FOURTH),
+    "old-library": System(f"Library at {PREVIOUS}", async_workloads.ASYNC, release=PREVIOUS),
+    "deployed": System("Deployed", async_workloads.ASYNC, has_server=True),
+    "old-deployed": System(f"Deployed at {PREVIOUS}", async_workloads.ASYNC, has_server=True, release=PREVIOUS),
     "restate": System("Restate", async_workloads.RESTATE, "restate"),
-    "app": System("App", async_workloads.APP, "app"),
+    "app": System("App", async_workloads.APP, "app", has_server=True),
+    "old-app": System(f"App at {PREVIOUS}", async_workloads.APP, "app", has_server=True, release=PREVIOUS),
+    "local-app": System("Local app", async_workloads.APP, "app"),
     "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
     "dag": System("DAG", async_workloads.DAG),
-    "old-dag": System(f"DAG at {FOURTH}", async_workloads.DAG, release=FOURTH),
+    "old-dag": System(f"DAG at {PREVIOUS}", async_workloads.DAG, release=PREVIOUS),
 }
 """In the order of their turns, so that systems that are compared run close together."""
 
@@ -91,8 +96,9 @@ def open_system(system: System, flows: tuple[str, ...] = ()) -> Iterator[Running
         code.mkdir()
         python = _write_workload(system, code, directory / "release")
         address = ""
-        if system.is_deployed:
-            address = stack.enter_context(open_servers(python, 1, directory, flows))
+        if system.has_server:
+            deployed_flows = () if system.runner == "app" else flows  # An app registers its own.
+            address = stack.enter_context(open_servers(python, 1, directory, deployed_flows))
         elif system.runner == "restate":
             address = stack.enter_context(restate_server.open_restate(code, directory))
         command = [*python, str(CALLER), system.runner, *filter(None, [address])]

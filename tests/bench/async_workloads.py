@@ -136,6 +136,10 @@ async def increment(number: int) -> int:
     return number + 1
 
 @service.handler()
+async def child(ctx: restate.Context, number: int) -> int:
+    return await ctx.run_typed("increment", increment, number=number)
+
+@service.handler()
 async def noop(ctx: restate.Context, number: int) -> int:
     for _ in range(5):
         number = await ctx.run_typed("increment", increment, number=number)

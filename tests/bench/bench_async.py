@@ -1,17 +1,21 @@
 """Async flows, compared with the previous release, with DAG flows, with Restate and with DBOS on SQLite.
 
-    python -m tests.bench.bench_async [PART …] [--systems library,restate] [--rounds 3] [--waiting 20000]
+    python -m tests.bench.bench_async [PART …] [--systems library,restate] [--workloads chain,short] [--rounds 3]
 
-speed     a chain, a fan-out and concurrent runs, on all systems
+speed     a chain, concurrent runs, one short run and a fan-out, on all systems, and the ratios between them
 commits   the log entries and syncs of a sequential await
 memory    the memory of a waiting run
 children  child runs, through the library and on DBOS
 history   the cost of an await as the history grows to its limit
-idle      the CPU time of an idle app
+idle      the CPU time of an idle local app, with its daemon and their helpers
 
 Steps are async functions that add one, and every result is checked. All systems have default settings and sync to
 disk. They take turns in each round, after one run of each flow, and the medians are reported. A system that is not
 installed is skipped.
+
+Only `speed` and `children` have rounds; the other parts are single measurements. `commits` does not count periodic
+checkpoints of the state. `memory` is the growth in proportional set size (PSS) of the caller and the engine. That
+includes the mapped pages of the store, and the fixed cost of the cached coroutines, each of which has a thread.
 """
 
 from __future__ import annotations
@@ -21,7 +25,9 @@ import os
 import signal
 import time
 from collections import defaultdict
+from collections.abc import Collection
 from contextlib import ExitStack
+from functools import partial
 from itertools import pairwise
 from statistics import median
 from typing import Final, NamedTuple
@@ -46,40 +52,57 @@ class Workload(NamedTuple):
     flow: str
     runs: int = 1  # concurrent
     samples: int = 1  # per round
+    unit: str = "ms"
+
+    def format_figure(self, seconds: float) -> str:
+        """Convert the duration of one sample to the workload's unit."""
+        steps = self.runs * STEPS[self.flow]
+        figures = {
+            "ms": f"{seconds * 1000:.1f}",
+            "ms per step": f"{seconds * 1000 / steps:.2f}",
+            "runs/s": f"{self.runs / seconds:,.0f}",
+            "steps/s": f"{steps / seconds:,.0f}",
+        }
+        return figures[self.unit]
 
 
-CHAIN: Final = Workload("Chain of 100", "chain", samples=3)
-FAN_OUT: Final = Workload("Fan-out of 1,000", "fan")
-MANY_RUNS: Final = Workload("200 runs of five", "noop", runs=200)
-SPEED: Final = (CHAIN, FAN_OUT, MANY_RUNS)
+CHAIN: Final = Workload("Sequential steps", "chain", samples=3, unit="ms per step")
+MANY_RUNS: Final = Workload("Five-step runs", "noop", runs=200, unit="runs/s")
+SHORT_RUN: Final = Workload("One short run", "child", samples=25)
+FAN_OUT: Final = Workload("Fan-out", "fan", unit="steps/s")
+SPEED: Final = {"chain": CHAIN, "runs": MANY_RUNS, "short": SHORT_RUN, "fan": FAN_OUT}
 CHILDREN: Final = (
     Workload("1,000 child runs, started and then awaited one by one", "parent"),
     Workload("1,000 child runs, with `asyncio.gather`", "gathering_parent"),
 )
+NO_SLOWER: Final = dict.fromkeys(SPEED.values(), 1.0)
 TARGETS: Final = {
-    ("library", "old-library"): {CHAIN: 1.4, MANY_RUNS: 1.4},
-    ("deployed", "old-deployed"): {CHAIN: 1.4, MANY_RUNS: 1.4},
-    ("app", "dbos"): dict.fromkeys(SPEED, 1.0),
-    ("dag", "old-dag"): dict.fromkeys(SPEED, 1.0),
-    ("library", "restate"): dict.fromkeys(SPEED, 1.0),
-    ("deployed", "restate"): dict.fromkeys(SPEED, 1.0),
+    ("app", "old-app"): {CHAIN: 1.8, MANY_RUNS: 1.6, SHORT_RUN: 2.1},
+    ("app", "dbos"): NO_SLOWER,
+    ("local-app", "dbos"): NO_SLOWER,
+    ("library", "old-library"): NO_SLOWER,
+    ("deployed", "old-deployed"): NO_SLOWER,
+    ("dag", "old-dag"): NO_SLOWER,
     ("app", "restate"): {},
+    ("library", "restate"): {},
+    ("deployed", "restate"): {},
+    ("dag", "restate"): {},
 }
 """The speed-up that a system should reach over a baseline, for each workload that has a target."""
 
 
 def speed(options: argparse.Namespace) -> None:
-    seconds = time_workloads(SPEED, select_available(options.systems), options.rounds)
-    print_header("System", f"{CHAIN.title} (ms per step)", f"{FAN_OUT.title} (steps/s)", f"{MANY_RUNS.title} (steps/s)")
+    workloads = tuple(SPEED[name] for name in options.workloads)
+    seconds = time_workloads(workloads, select_available(options.systems), options.rounds)
+    print_header("System", *(f"{workload.title} ({workload.unit})" for workload in workloads))
     for name, medians in seconds.items():
-        chain, *others = (medians[workload] / (workload.runs * STEPS[workload.flow]) for workload in SPEED)
-        print_row(SYSTEMS[name].title, f"{chain * 1000:.2f}", *(f"{1 / per_step:,.0f}" for per_step in others))
-    print_header("Speed-up", *(workload.title for workload in SPEED))
+        print_row(SYSTEMS[name].title, *(workload.format_figure(medians[workload]) for workload in workloads))
+    print_header("Speed-up", *(workload.title for workload in workloads))
     for (name, baseline), targets in TARGETS.items():
         if name in seconds and baseline in seconds:
             cells = [
                 format_speed_up(seconds[baseline][workload] / seconds[name][workload], targets.get(workload))
-                for workload in SPEED
+                for workload in workloads
             ]
             print_row(f"{SYSTEMS[name].title} over {SYSTEMS[baseline].title}", *cells)
 
@@ -176,8 +199,8 @@ def history(options: argparse.Namespace) -> None:
 
 
 def idle(options: argparse.Namespace) -> None:
-    with open_system(SYSTEMS["app"]) as system:
-        for workload in SPEED:
+    with open_system(SYSTEMS["local-app"]) as system:
+        for workload in SPEED.values():
             system.time_runs(workload.flow, workload.runs)
         time.sleep(IDLE_SECONDS / 3)  # the engine finishes its checkpoints
         pids = descendants(os.getpid())
@@ -209,18 +232,20 @@ def print_row(*cells: str) -> None:
     print(f"| {' | '.join(cells)} |", flush=True)
 
 
-def parse_systems(text: str) -> list[str]:
+def parse_names(known: Collection[str], text: str) -> list[str]:
+    """Return the comma-separated names in the order of `known`."""
     names = text.split(",")
-    if unknown := set(names) - SYSTEMS.keys():
-        raise argparse.ArgumentTypeError(f"no system {', '.join(sorted(unknown))}; there are {', '.join(SYSTEMS)}")
-    return [name for name in SYSTEMS if name in names]
+    if unknown := set(names) - set(known):
+        raise argparse.ArgumentTypeError(f"no {', '.join(sorted(unknown))}; there are {', '.join(known)}")
+    return [name for name in known if name in names]
 
 
 def main() -> None:
     parts = {part.__name__: part for part in (speed, commits, memory, children, history, idle)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
-    parser.add_argument("--systems", type=parse_systems, default=list(SYSTEMS), help=f"some of {', '.join(SYSTEMS)}")
+    for option, known in [("--systems", list(SYSTEMS)), ("--workloads", list(SPEED))]:
+        parser.add_argument(option, type=partial(parse_names, known), default=known, help=f"some of {', '.join(known)}")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--waiting", type=int, default=20_000, help="the number of waiting runs")
     options = parser.parse_args()

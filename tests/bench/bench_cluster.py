@@ -1,6 +1,9 @@
 """Benchmarks of a three-process loopback cluster with fsync, mutual TLS and worker hosts.
 
 `python -m tests.bench.bench_cluster [PART …]` selects from: idle, watch, chain, fan, commands, calls, starts.
+
+A command replaces one record, and a run start creates one sleeping step. If `etcd` and `h2load` are installed, both are
+compared with etcd's puts, without TLS.
 """
 
 from __future__ import annotations

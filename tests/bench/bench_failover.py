@@ -1,6 +1,7 @@
 """Failover time and idle cost of a three-process loopback cluster with mutual TLS and fsync.
 
-`GRAFT_TRIALS` sets the number of leader kills (default 10; the published figure uses 100).
+`GRAFT_TRIALS` sets the number of leader kills after which writes are timed (default 10), and `GRAFT_REHIRE_TRIALS`
+the number after which the restart of steps is (default 3). `GRAFT_IDLE_SECONDS` is the length of the idle sample.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 
 Both systems have default settings and sync to disk, and every reply and chunk is checked. A request in DBOS is `send`
 followed by `get_event`. Each stream is a run whose step emits 50 chunks a second, with one reader in the calling
-process. CPU time is that of the caller and all its descendants.
+process. CPU time is that of the caller and all its descendants. Both times include starting the runs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The cost of the run page on a cluster: large maps, large logs, many watchers and long async runs.
 
 It sends the requests that the page sends. Arguments select among `maps`, `logs`, `watchers` and `steps`. Only
-`steps` opens the page in Chromium.
+`steps` opens the page in Chromium, and times it from the navigation until the waiting step and the count of failures
+are painted. The first opening is slower, because the member then indexes the run's calls.
 """
 
 import argparse

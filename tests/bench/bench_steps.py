@@ -6,6 +6,8 @@ Measured first in the engine, then through `graft run` excluding startup.
 
 DIRECTORY is another checkout, such as from `git worktree add --detach DIRECTORY COMMIT`. Each result is the median of
 five processes, interleaved with those of the other version. Wall time would be too noisy on a busy machine.
+
+The cost of a step has no single hot spot: on 0.1.0, compiling the ten hottest modules with Cython gave no speed-up.
 """
 
 from __future__ import annotations

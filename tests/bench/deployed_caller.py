@@ -67,6 +67,9 @@ RUNNERS = {
 async def main(system, *arguments):
     async with AsyncExitStack() as stack:
         if system == "app":
+            if arguments:
+                os.environ["GRAFT_SERVER"] = arguments[0]
+                arguments = []  # The app's flows run on the app's server.
             await stack.enter_async_context(import_module("workload").app)
         elif system == "restate":
             arguments = [await stack.enter_async_context(import_module("restate").create_client(*arguments))]
