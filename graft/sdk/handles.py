@@ -176,7 +176,7 @@ class AsyncRun(AsyncHandle[R]):
     @overload
     async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
     @overload
-    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any) -> Any: ...  # noqa: ASYNC109
+    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any: ...  # noqa: ASYNC109
     async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:  # noqa: ASYNC109
         """Return the published state. See `Run.state`."""
         if after is not None:
@@ -353,7 +353,7 @@ class Run(Generic[R]):
     @overload
     def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...
     @overload
-    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any) -> Any: ...
+    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any: ...
     def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:
         """Return the fields that the flow has set with `graft.publish`. This runs none of the flow's code.
 
