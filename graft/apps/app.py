@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from graft.apps.presence import Presence
 from graft.apps.releases import default_release, source_digest
 from graft.errors import UsageError
+from graft.import_aliases import keep_released_names
 from graft.plan.apps import app_base, check_app_name, check_release
 from graft.plan.durations import Duration
 from graft.plan.quantities import MAX_DURATION_MS, duration_ms
@@ -311,3 +312,6 @@ def parse_drain(drain: object) -> float:
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 <= seconds < math.inf:
         raise UsageError(f'`drain` must be a number of seconds or a duration such as "30s", not {drain!r:.80}')
     return float(seconds)
+
+
+keep_released_names(__name__)

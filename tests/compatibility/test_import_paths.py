@@ -28,9 +28,13 @@ STORED = """
     graft.server.cluster:Cluster graft.targets.by_value.loading:restore_code graft.targets.context:Context
     graft.targets.by_value.loading:restore_lru_cache graft.targets.context:KeptFile graft.targets.node_result:Next
     graft.targets.node_result:NodeResult graft.targets.param_validators:ParamValidator graft.targets.secret:Secret
-    graft.targets.skip:Skip
+    graft.targets.skip:Skip graft.guest.app:App
 """
-RECORDS = "graft.api.anomalies:Anomaly graft.plan.caching:Cache graft.blobs.memory:MemoryBlobs"
+RECORDS = """
+    graft.api.anomalies:Anomaly graft.plan.caching:Cache graft.blobs.memory:MemoryBlobs graft.sdk.exceptions:RunFailed
+    graft.app.simulation.scripted_answers:Signal graft.app.simulation.played_runs:StepCall
+    graft.app.simulation.other_flows:OtherRun
+"""
 IMPORT_IN_ISOLATION = """
 import os, pkgutil, sys
 
@@ -51,10 +55,10 @@ from graft.targets.by_value.pickling import store_task
 def helper():
     return graft.Secret
 
-from graft import Context, KeptFile, NodeResult, RunFailed, Skip
+from graft import App, Context, KeptFile, NodeResult, RunFailed, Skip
 
 def task(ctx: Context, file: KeptFile) -> NodeResult:
-    raise Skip(helper(), RunFailed)
+    raise Skip(helper(), RunFailed, App)
 
 for value in (task, helper):
     print(store_task(value, Path(sys.argv[1])))
@@ -109,7 +113,11 @@ def test_a_released_path_works_as_the_first_import(names):
 @pytest.mark.release
 @pytest.mark.parametrize(
     ("released", "current"),
-    [("graft.environments", "graft.usercode.environments"), ("graft.sdk.daemon", "graft.use_cases.daemon")],
+    [
+        ("graft.environments", "graft.usercode.environments"),
+        ("graft.sdk.daemon", "graft.use_cases.daemon"),
+        ("graft.app.daemon", "graft.use_cases.daemon"),
+    ],
 )
 def test_a_released_module_runs_as_a_program(released, current, tmp_path):
     """Without input each one fails, but in its own code."""
