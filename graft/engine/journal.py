@@ -168,9 +168,6 @@ class _CachedGraph(NamedTuple):
     # The derived graph.
     graph: BlockGraph
 
-    def is_valid(self, static: BlockGraph, version: int) -> bool:
-        return self.static is static and self.version == version
-
 
 class Journal:
     """The calls of one history and its entries, in log order.
@@ -329,12 +326,12 @@ class Journal:
         """Extend the graph of the flow's block with the calls. They are in neither `body` nor `ordinals`."""
         # The graph shares its columns, sets and tables with the journal. Only `undo` does not follow new calls.
         has_undo = bool(self.undoable)
-        if self._body is not None and self._body.is_valid(static, has_undo):
+        if self._body is not None and self._body.static is static and self._body.version == has_undo:
             return self._body.graph
 
         graph = evolve(
             static,
-            nodes=_Column(static.nodes, self, self._node),
+            nodes=_Column(static.nodes, self, self.node),
             lines=_Column(static.lines, self, self._line),
             successors=_Column(static.successors, self, _no_edges),
             undo=static.undo if has_undo else None,
@@ -350,7 +347,7 @@ class Journal:
 
     def undo_graph(self, static: BlockGraph) -> BlockGraph:
         """Return a graph that undoes the calls one by one, latest first. An undo has the ordinal of its call."""
-        if self._undo is not None and self._undo.is_valid(static, len(self.entries)):
+        if self._undo is not None and self._undo.static is static and self._undo.version == len(self.entries):
             return self._undo.graph
 
         blocks: dict[int, BlockGraph] = {}
@@ -379,7 +376,8 @@ class Journal:
         self._undo = _CachedGraph(static, len(self.entries), graph)
         return graph
 
-    def _node(self, ordinal: int) -> Node:
+    def node(self, ordinal: int) -> Node:
+        """Return the node of a call."""
         if ordinal not in self.calls:
             return FORGOTTEN
         return self.template(ordinal).blocks[0].nodes[0]

@@ -1310,17 +1310,18 @@ def fields_decoder(cls: Any) -> Callable[[list[Any]], list[Any]]:
     names = cls.__match_args__
     count = len(names)
     converters = [
-        (names.index(name), convert)
+        (names.index(name), convert, NoneType in get_args(annotation))
         for name, annotation in get_annotations(cls, eval_str=True).items()
         if name in names and (convert := _converter(annotation))
     ]
 
     def decode(values: list[Any]) -> list[Any]:
         del values[count:]
-        for index, convert in converters:
+        for index, convert, is_optional in converters:
             if index >= len(values):
                 break
-            values[index] = convert(values[index])
+            if values[index] is not None or not is_optional:
+                values[index] = convert(values[index])
         return values
 
     return decode

@@ -12,6 +12,7 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -124,6 +125,7 @@ def _set_membership(index: dict[_Key, set[_Item]], key: _Key, item: _Item, *, is
         del index[key]
 
 
+@lru_cache(maxsize=1024)
 def app_requirements(release: AppRelease, flow: str, *, is_function: bool) -> Requirements:
     """Return what the function or the other steps of an app's flow require of a member."""
     kind = slot_kind(release.app, release.release, is_function=is_function)
@@ -361,10 +363,9 @@ class State:
         return self.plans[run.plan_at(scope.plan) if run.previous_plans else run.plan]
 
     def graph_of(self, scope: Scope) -> BlockGraph:
-        graph = self.plan_in(scope).blocks[scope.block]
-        return self._with_calls(scope, graph) if graph.is_async else graph
-
-    def _with_calls(self, scope: Scope, static: BlockGraph) -> BlockGraph:
+        static = self.plan_in(scope).blocks[scope.block]
+        if not static.is_async:
+            return static
         if scope.of != NONE:
             return self.journals[scope.run][scope.of].undo_graph(static)
         return static if scope.history is None else self.journals[scope.run][scope.no].graph(static)
@@ -425,7 +426,14 @@ class State:
         if step.ordinal == UNDO:
             return UNDOING
         scope = self.scopes[step.run, step.scope]
-        return self.graph_of(scope).nodes[step.ordinal if scope.node == NONE else scope.node]
+        ordinal = step.ordinal if scope.node == NONE else scope.node
+        if scope.of != NONE:
+            return self.graph_of(scope).nodes[ordinal]
+        # Every transition needs the node, so this avoids the indirection of a journal's graph.
+        declared = self.plan_in(scope).blocks[scope.block].nodes
+        if ordinal < len(declared):
+            return declared[ordinal]
+        return self.journals[scope.run][scope.no].node(ordinal)
 
     def name_of(self, step: Step) -> str:
         """Return the qualified name of a step's node: `FLOW/GROUP/NODE`."""

@@ -93,6 +93,7 @@ def split_app_base(base: str) -> AppRelease | None:
     return AppRelease(app, release)
 
 
+@lru_cache(maxsize=1024)
 def release_of(stored_flow: str, base: str) -> AppRelease | None:
     """Like `split_app_base`, but return the app's stored name, in the namespace of a flow or a run."""
     found = split_app_base(base)
@@ -113,6 +114,7 @@ def release_key(stored_app: str, release: str) -> str:
     return f"{stored_app}@{release}"
 
 
+@lru_cache(maxsize=1024)
 def slot_kind(stored_app: str, release: str, *, is_function: bool) -> str:
     """Return the kind of slot that a release's flow functions, or its other steps, occupy."""
     return APP_SLOT + release_key(stored_app, release) + (_FUNCTIONS if is_function else "")
