@@ -100,7 +100,7 @@ class Call:
 
     def lose(self) -> None:
         """Finish the call, because its loop is shutting down or has."""
-        if not self._future.cancel():
+        if not (self._future.done() or self._future.cancel()):
             title = "the step was cancelled by the app's event loop, and not by Graft"
             self.finish(outcome.Error(AttemptLost(LOST_MEMBER, title, is_trusted=True)))
 

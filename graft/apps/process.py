@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -105,7 +105,7 @@ class GuestProcess:
         given = attempt.assignment
         isolate_scopes(given)
         settle = attempt.settle
-        attempt.assignment = replace(given, base=self._guest.directory / given.base)
+        attempt.assignment = replace(given, base=_base_in(self._guest.directory, given.base))
         attempt.settle = lambda _, outcome: settle(given, outcome)
         try:
             check_node(given.node)
@@ -263,6 +263,12 @@ class GuestProcess:
         while not (call.is_finished or self._is_closing):
             with trio.move_on_after(CLOSED_POLL_SECONDS):
                 await call.wait()
+
+
+@lru_cache(maxsize=256)
+def _base_in(directory: Path, base: Path) -> Path:
+    """Return a flow's directory in this process. Attempts share the object, which caches its hash and its string."""
+    return directory / base
 
 
 def _call(attempt: RunningAttempt, function: PythonFunction, bound: dict[str, Any], context: Context | None) -> Any:

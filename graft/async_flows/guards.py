@@ -12,7 +12,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cache
 from types import CoroutineType, FrameType
 from typing import Any, Final, NoReturn
@@ -106,13 +106,18 @@ def _is_exempt(frame: FrameType | None) -> bool:
     return False
 
 
-@contextmanager
-def guarding(loop: FlowLoop | None) -> Iterator[None]:
+def guarding(loop: FlowLoop | None) -> AbstractContextManager[None]:
     """Apply the guards to this thread on behalf of a flow's loop, or with None, lift them."""
     if loop is not None and loop.is_guarded:
         _install()
-    else:
-        loop = None
+        return _switch_guards(loop)
+    if _thread.loop is not None:
+        return _switch_guards(None)
+    return nullcontext()
+
+
+@contextmanager
+def _switch_guards(loop: FlowLoop | None) -> Iterator[None]:
     outer_loop = _thread.loop
     outer_callbacks = _thread.callbacks
     # With this setting of the thread, a coroutine has `cr_origin`: the line that has created it.

@@ -261,7 +261,9 @@ def fingerprint(value: object, names_modules: bool = True) -> str:
     """Return a string that identifies an option's value in any process. It is part of `Call.digest`."""
     if value is None or type(value) is str:  # the most common values, ahead of the slow check for a `Mapping`
         return repr(value)
-    of_part = partial(fingerprint, names_modules=names_modules)
+    if type(value) in (dict, list) and not value:
+        return repr(value)
+    of_part = fingerprint if names_modules else partial(fingerprint, names_modules=False)
     if isinstance(value, Reference):
         return repr(value._tree)
     if isinstance(value, Mapping):

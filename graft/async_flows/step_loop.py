@@ -42,6 +42,7 @@ from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.usercode.by_value.files import without_digests
 from graft.values import CodecError
+from graft.values.encoding import JSON_SCALARS
 
 MAX_SUMMARY: Final = 100  # characters
 MAX_SUMMARIZED_BYTES: Final = 1 << 16  # of arguments; only the size of larger ones is shown
@@ -217,6 +218,8 @@ class StepLoop(FlowLoop):
 
     def store_argument(self, name: str, value: object, owner: str = "") -> Any:
         """Return the stored form of an argument, or fail the flow. `owner` follows its name in the message."""
+        if type(value) in JSON_SCALARS:
+            return value
         try:
             with self.serving():
                 return self.services.encode(value, self.allows_pickle, self.received.substitute)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container
+from functools import lru_cache
 from itertools import chain, count
 
 from graft.expressions.trees import ROOTS, WORDS
@@ -49,6 +50,7 @@ def item_name_problem(name: str) -> str | None:
     return "is reserved" if name in ROOTS else name_problem(name)
 
 
+@lru_cache(maxsize=1024)
 def sanitize_name(name: str, suffix: str = "step") -> str:
     """Return a valid name similar to `name`."""
     sanitized = re.sub(r"[^\w-]+" if suffix == "step" else r"\W+", "_", name, flags=re.ASCII).strip("_-")[:MAX_NAME]

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
-from graft.expressions import free_vars
 from graft.plan.actions import PythonAction
 from graft.plan.calls import ARGUMENTS
 from graft.plan.defaults import DEFAULTS_ARGUMENT, with_marks
@@ -287,7 +286,9 @@ async def bind_arguments(
 def _marked_arguments(attempt: RunningAttempt, action: PythonAction) -> Any:
     """Evaluate the arguments, with the marks that an app's flow has stored next to them (`graft.plan.defaults`)."""
     arguments = attempt.evaluate(action.with_)
-    if attempt.assignment.app is None or ARGUMENTS not in free_vars(action.with_):
+    if not arguments or attempt.assignment.app is None:
+        return arguments
+    if ARGUMENTS not in attempt.assignment.programs[action.with_].variables:
         return arguments
     if DEFAULTS_ARGUMENT not in attempt.assignment.lookup(ARGUMENTS):
         return arguments
@@ -300,7 +301,8 @@ def _stored_path(path: Path) -> Any:
 
 def _bind_exactly(arguments: dict[str, Any], secret: tuple[str, ...], decoder: Decoder | None) -> dict[str, Any]:
     """Return the arguments that an async flow has passed. As in a plain call, annotations do not convert them."""
-    bound = {name: (decoder or Decoder()).decode(value) for name, value in arguments.items()}
+    decoder = decoder or Decoder()
+    bound = {name: decoder.decode(value) for name, value in arguments.items()}
     return bound | {name: wrap_secrets(bound[name]) for name in secret}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -148,7 +148,15 @@ async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any]
 def make_decoder(attempt: RunningAttempt, *, pickle: bool) -> Decoder:
     """Return a decoder for use in a thread."""
     assignment = attempt.assignment
-    importer = cache(partial(_import, attempt.resources, assignment.base))
+    resources = attempt.resources
+    modules: dict[str, Any] = {}
+
+    # Most decoders import nothing, and `functools.cache` would cost more to set up than all the rest.
+    def importer(name: str) -> Any:
+        if name not in modules:
+            modules[name] = _import(resources, assignment.base, name)
+        return modules[name]
+
     decoder = Decoder(attempt.payloads, pickle=pickle, importer=importer)
     decoder.can_import = lambda name: _is_local(assignment.base, name) or has_finder(name)
     decoder.task_classes = lambda target: copy_for_run(target, assignment.base, assignment.run_id).classes
