@@ -104,6 +104,7 @@ class Attachment:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._clean_up, state)
                 nursery.start_soon(state.fence)
+                await nursery.start(state.continuations.run)
                 session = None
                 with self._connecting:
                     session = await self._attach(nursery, state, request, is_first=True)

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final, Protocol
 
 import trio
-from attrs import Factory, define
+from attrs import Factory, define, field
 from msgspec.structs import replace
 
 from graft.apps import logger
@@ -25,9 +25,11 @@ from graft.ids import KeyParts, StepKey
 from graft.plan import ErrorRecord
 from graft.plan.apps import NO_WORKER, WORKER_LEFT, AppRelease
 from graft.plan.artifacts import stored_hashes
+from graft.platform.clocks import boottime
 from graft.statuses import LOST_MEMBER, SUSPENDED
 from graft.transport.channel import PROXY_HINT
 from graft.worker.assignment import Assignment, CacheHit, Outcome
+from graft.worker.continuations import Continuations
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.hosts import app_wire, wire
 from graft.worker.logs.store import StepLog
@@ -247,11 +249,23 @@ class WorkerState:
     ended: dict[Identity, app_wire.Returned | None] = Factory(dict)
     changes: trio.lowlevel.ParkingLot = Factory(trio.lowlevel.ParkingLot)  # an attempt or a session has ended
     is_leaving: bool = False
+    continuations: Continuations = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.continuations = Continuations(
+            self.worker.cancel, lambda: int(1000 * boottime()), self._may_continue, is_remote=True
+        )
 
     # Running
 
     def start(self, attempt: ReceivedAttempt) -> None:
-        self.worker.start(attempt.assignment, partial(self._on_result, attempt), attempt.report_progress)
+        start = partial(self.worker.start, on_progress=attempt.report_progress)
+        self.continuations.start(start, attempt.assignment, partial(self._on_result, attempt))
+
+    def _may_continue(self, call: Assignment) -> bool:
+        """Return whether the member that has made a call's offer still waits for its result."""
+        attempt = self.running[call.key, call.token]
+        return attempt.session is not None and not (attempt.epoch or attempt.is_stopping or self.is_leaving)
 
     def cancel(self, attempt: ReceivedAttempt) -> None:
         if attempt.result is not None:
@@ -261,7 +275,7 @@ class WorkerState:
             return
         attempt.is_stopping = True
         attempt.downloading.cancel()
-        self.worker.cancel(*attempt.identity)
+        self.continuations.cancel(*attempt.identity)
 
     async def fence(self) -> None:
         """Cancel exclusive attempts before their grace period can have ended.

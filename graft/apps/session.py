@@ -21,7 +21,7 @@ from graft.plan.spilled import value_blobs
 from graft.statuses import SUSPENDED
 from graft.transport.channel import Channel
 from graft.transport.proto import graft_pb2 as pb
-from graft.worker.assignment import Outcome, without_files
+from graft.worker.assignment import ContinuationOffer, Outcome, without_files
 from graft.worker.hosts import app_wire, wire
 from graft.worker.hosts.exchange import AttemptReceiver
 
@@ -46,6 +46,7 @@ class WorkerSession:
         self._uncommitted: dict[int, ReceivedAttempt] = {}  # those whose outcomes were sent, by number
         self._reclaiming: dict[Identity, ReceivedAttempt] = {}
         self._terms: dict[int, app_wire.Terms] = {}  # by the number of the `Start` that follows
+        self._offers: dict[int, ContinuationOffer] = {}  # likewise
         self._nursery: trio.Nursery | None = None  # set while the stream is open
         self._is_attached = False
         self._silence = app_wire.Silence()
@@ -179,6 +180,8 @@ class WorkerSession:
                 self._state.cancel(self._attempts[number])
             case app_wire.Terms(number):
                 self._terms[number] = message
+            case app_wire.MayContinue(number, offer):
+                self._offers[number] = offer
             case app_wire.Committed(number) if number in self._uncommitted:
                 self._state.settle(self._uncommitted.pop(number))
             case app_wire.Heard(sent_at):
@@ -258,6 +261,7 @@ class WorkerSession:
             emit=attempt.emit if start.may_emit else None,
             recall=attempt.look_up,
             on_abandoned=partial(state.report_abandoned, attempt),
+            offer=self._offers.pop(start.number, None),
             give_up=partial(state.report, attempt),
         )
         if attempt.identity in state.running or attempt.identity in state.unsettled:
@@ -358,6 +362,8 @@ class WorkerSession:
         # A flow's function only passes stored files on.
         others = attempt.large_values if needs_coroutine(attempt.assignment.node) else attempt.inputs
         attempt.inputs.add(missing)
+        # The time of its result would not include the download.
+        attempt.assignment = replace(attempt.assignment, offer=None)
         try:
             with attempt.downloading:
                 await self._state.files.download(self._channel, missing)

@@ -25,7 +25,7 @@ The path of an await
    `graft.engine.driver.activations.ActivationLookup.read_page`, and the worker reads it from the variable `JOURNAL`.
 
 If the flow waits for nothing else, the member runs step 5 before it commits the result of step 4, and records both in
-one entry (`graft.engine.driver.predictions`).
+one entry (`graft.worker.continuations`).
 
 The structs with `array_like=True` are encoded by position, so a new field goes last and needs a default.
 """

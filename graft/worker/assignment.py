@@ -14,9 +14,10 @@ from graft.errors import StorageError
 from graft.expressions.dataflow import NO_DATAFLOW, StepDataflow
 from graft.ids import KeyParts, StepKey
 from graft.plan import DeclaredSecret, ErrorRecord, Node, StateField
+from graft.plan.actions import PythonAction
 from graft.plan.apps import AppRelease
 from graft.plan.artifacts import stored_hashes
-from graft.plan.calls import is_function
+from graft.plan.calls import FUNCTION_NAME, is_function
 from graft.plan.spilled import INLINE_BYTES
 from graft.statuses import SUSPENDED, OutcomeStatus
 from graft.worker.workspace import NO_WORKSPACE, Workspace
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from graft.expressions import ProgramCache
 
 MAX_DEPENDENCY_BYTES: Final = 512 << 10  # of a cached result, encoded
+
+_ANY_FUNCTION: Final = Node(FUNCTION_NAME, PythonAction("", role="flow"))
 
 Timer = Literal["timeout", "heartbeat"]
 
@@ -51,6 +54,25 @@ class JobHandle(msgspec.Struct, frozen=True):
     key: str
     owner: str
     executor: str
+
+
+class ContinuationOffer(msgspec.Struct, frozen=True):
+    """Permission to give a call's result to its flow before it is recorded (`graft.worker.continuations`)."""
+
+    # The step of the suspended function.
+    key: StepKey
+    path: str
+    token: int
+    attempt: int
+    # The `attempt_marker` of the call. It is negative, so no attempt that the engine starts has it as its token.
+    marker: int
+    # The journal, and its unread end as the JSON of a `JournalPage`.
+    epoch: int
+    length: int
+    page: bytes
+    # The member's time at dispatch, and the time by which the call must have ended, in Unix ms.
+    time: int
+    expires_at: int
 
 
 class Assignment(msgspec.Struct, frozen=True, eq=False):
@@ -101,6 +123,13 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
     # In an app: called with True when the function outlives its attempt, and with False when it has returned.
     on_abandoned: Callable[[bool], None] | None = None
     on_timer: Callable[[Timer], None] | None = None  # notifies the parent process that a timer starts, on any thread
+    offer: ContinuationOffer | None = None  # set if its flow waits for nothing else
+
+    def offered_function(self) -> Assignment:
+        """Return a stand-in for the activation that `offer` allows, against which its outcome is validated."""
+        offer = self.offer
+        assert offer is not None, "the attempt has no offer"
+        return replace(self, key=offer.key, path=offer.path, attempt=offer.attempt, node=_ANY_FUNCTION, offer=None)
 
     @property
     def is_restart(self) -> bool:
@@ -144,6 +173,7 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     has_committed: bool = False  # it failed after `graft.database` had committed
     thread: int = 0  # see `AttemptSettled`; set only on the member
     reclaim_ms: int = 0  # how long the worker of a lost attempt has to reclaim it; set only on the member
+    continuation: Continuation | None = None  # set if the call's flow has already read this result
 
     def stored_hashes(self) -> set[str]:
         """Return the hashes of the stored files that recording it would reference."""
@@ -160,6 +190,14 @@ class Outcome(msgspec.Struct, frozen=True, eq=False, omit_defaults=True):
     def is_only_a_value(self) -> bool:
         """True if only the status and the value need to be recorded."""
         return not (self.error or self.state or self.cache_key or self.source or self.artifacts or self.adds)
+
+
+class Continuation(msgspec.Struct, frozen=True):
+    """A report that a flow's function has read the result of its call."""
+
+    time: int  # of that event, in Unix ms
+    outcome: Outcome | None = None  # of the function, unless that is slow or has too much to report
+    log: bytes = b""  # in an app: the function's output, formatted and redacted
 
 
 Settle = Callable[[Assignment, Outcome], None]

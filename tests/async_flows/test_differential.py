@@ -20,9 +20,10 @@ import trio.testing
 import graft
 from graft import flow, task
 from graft.api.inspection import RetryQuery
-from graft.engine.driver import predictions
+from graft.engine.driver.continuations import OFFER_MS, Offers
 from graft.service.local import LocalService
 from graft.values import Decoder
+from graft.worker import continuations
 from graft.worker.kinds import async_flows
 from tests.async_flows.sites import open_site, probe, steady_clock  # noqa: F401
 from tests.async_flows.tasks import ShopError
@@ -274,8 +275,8 @@ async def test_mispredictions_do_not_change_the_outcome(seed, ids, tmp_path, mon
     program = [["loop", 12, [["step", 0]]], *Generator(seed).block(3)]
     expected = await trio.to_thread.run_sync(on_trio, program)
     # Predict although other calls are live, and report each prediction late, some after their hold has ended.
-    monkeypatch.setattr(predictions.Predictions, "_is_only_call", lambda *_: True)
-    monkeypatch.setattr(predictions, "HOLD_SECONDS", 0.08)
+    monkeypatch.setattr(Offers, "_undisturbed_ms", lambda *_: OFFER_MS)
+    monkeypatch.setattr(continuations, "HOLD_SECONDS", 0.08)
     counts = count_predictions(monkeypatch)
     async with open_site(tmp_path, ids, monkeypatch, steady_clock) as site, trio.open_nursery() as nursery:
         delay_predictions(monkeypatch, nursery, lambda: pause(rng.choice([0, 0.05, 0.1])))

@@ -8,10 +8,11 @@ import trio
 
 import graft
 from graft import flow, task
-from graft.engine.driver import predictions
-from graft.engine.driver.host import Host
+from graft.engine.driver import continuations as offers
 from graft.engine.operations import predictions as recording
 from graft.engine.records import attempt_marker
+from graft.worker import continuations
+from graft.worker.continuations import Continuations
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import echo
 from tests.support.waiting import until
@@ -39,25 +40,20 @@ def count_predictions(monkeypatch):
 
 def delay_predictions(monkeypatch, nursery, delay):
     """Report the outcome of each predicted activation only after awaiting `delay()`."""
-    settled = Host._settled
+    on_continued = Continuations._on_continued
 
-    async def report(host, assignment, outcome):
+    async def report(layer, *arguments):
         await delay()
-        if host._worker is not None:
-            settled(host, assignment, outcome)
+        if layer._nursery is not None:
+            on_continued(layer, *arguments)
 
-    def delayed(host, assignment, outcome):
-        if host.attempts.predictions.is_running(assignment.key):
-            nursery.start_soon(report, host, assignment, outcome)
-        else:
-            settled(host, assignment, outcome)
-
-    monkeypatch.setattr(Host, "_settled", delayed)
+    monkeypatch.setattr(Continuations, "_on_continued", lambda *arguments: nursery.start_soon(report, *arguments))
 
 
 @pytest.fixture
 def counts(monkeypatch):
-    monkeypatch.setattr(predictions, "HOLD_SECONDS", 3600)
+    monkeypatch.setattr(continuations, "HOLD_SECONDS", 3600)
+    monkeypatch.setattr(offers, "MAX_LAG_MS", 3_600_000)
     return count_predictions(monkeypatch)
 
 

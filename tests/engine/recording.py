@@ -487,7 +487,7 @@ async def predictions(base: Path) -> None:
         site = Site(cluster, base)
         await site.ready()
         probe.reset()
-        with mock.patch("graft.engine.driver.predictions.HOLD_SECONDS", SECONDS):
+        with mock.patch("graft.worker.continuations.HOLD_SECONDS", SECONDS):
             await site.run(test_predictions.chain, length=3)
 
 

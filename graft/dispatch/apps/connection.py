@@ -132,6 +132,10 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
     def can_reclaim(self) -> bool:
         return self.version >= app_wire.RECLAIM_VERSION and self._host.driver.version >= ReclaimAttempt.since_version
 
+    @property
+    def can_continue(self) -> bool:
+        return self.version >= app_wire.CONTINUATION_VERSION
+
     def grace_entry(self) -> tuple[str, int]:
         """Return the entry among the member's slots that gives the worker's steps a grace period."""
         return grace_slot(self._task_kind), round(1000 * self._pool.grace_seconds)
@@ -169,6 +173,8 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
         if (custody := attempt.custody) is not None:
             fence_seconds = FENCE_SHARE * custody.grace_ms / 1000 if attempt.is_exclusive else None
             self.send(app_wire.Terms(self._count + 1, custody.origin, fence_seconds))
+        if (offer := attempt.assignment.offer) is not None and self.can_continue:
+            self.send(app_wire.MayContinue(self._count + 1, offer))
         self._queue_start(attempt, deadline=0.0)
         self._used[attempt.kind] += 1
         if not is_function(attempt.assignment.node):
@@ -407,6 +413,10 @@ class WorkerConnection(AttemptSender[AppAttempt, app_wire.WorkerMessage]):
             self._uncommitted.setdefault(attempt.assignment.key[0], []).append(attempt)
         if (step_log := self._logs.pop(attempt.number, None)) is not None:
             step_log.close()
+        if outcome.continuation is not None and outcome.continuation.log:
+            function = attempt.assignment.offered_function()
+            with closing(self._log_store.open_writer(function.run_id, function.path, function.attempt)) as flow_log:
+                flow_log.append_lines(outcome.continuation.log)
         unsupplied = outcome.stored_hashes() - attempt.uploaded
         if foreign := [sha256 for sha256 in unsupplied if not attempt.assignment.may_read(sha256)]:
             title = not_owned(self._worker.namespace, min(foreign)).message

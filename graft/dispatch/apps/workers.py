@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("graft.cluster")
 
 MAX_COROUTINES: Final = 50_000  # whose workers are remembered
+MAX_IMBALANCE: Final = 2  # the ratio of two workers' attempts up to which a call stays with its coroutine
 RETRY_SECONDS: Final = 0.1
 
 
@@ -358,12 +359,16 @@ class AppWorkers(Stage, MemberObserver):
                 self._send(attempt, self._choose(attempt, capable))
 
     def _choose(self, attempt: AppAttempt, workers: Sequence[WorkerConnection]) -> WorkerConnection:
-        """Return the worker that has the attempt's coroutine, or else the least busy one."""
+        """Return the worker that has the coroutine that the attempt needs or continues, or else the least busy one."""
         run, scope, _ = attempt.assignment.key
         has_coroutine = needs_coroutine(attempt.assignment.node)
         worker = self._coroutines.pop((run, scope), None) if has_coroutine else None
         if worker is None or worker not in workers:
             worker = min(workers, key=lambda worker: (len(worker.attempts), worker.used_at))
+        if attempt.assignment.offer is not None and (owner := self._coroutines.get((run, scope))) is not None:
+            is_balanced = len(owner.attempts) <= MAX_IMBALANCE * len(worker.attempts)
+            if is_balanced and owner.can_continue and owner in workers:
+                return owner
         if has_coroutine:
             self._coroutines[run, scope] = worker
             if len(self._coroutines) > MAX_COROUTINES:

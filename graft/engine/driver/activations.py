@@ -274,17 +274,6 @@ class ActivationLookup(Lookup):
             self._page_variable = page_variable(self.read_page())
         return self._page_variable
 
-    def predict(self, event: PageEntry, prediction: int) -> JournalPage | None:
-        """Give the activation a page that ends with a future event. Return None if that would not fit in one."""
-        page = self.read_page()
-        if page.start + len(page.entries) < page.length or page.has_removed:
-            return None
-        page.entries.append(event)
-        page.length += 1
-        page.prediction = prediction
-        self._page_variable = page_variable(page)
-        return page
-
     def read_page(self) -> JournalPage:
         """Build the activation's page from the entries that `graft.engine.calls.append` has stored."""
         scope = self._values.scope(self._run, self._scope)

@@ -40,7 +40,7 @@ from graft.plan.added_nodes import (
     read_added,
 )
 from graft.plan.apps import AppRelease, split_app_base
-from graft.plan.calls import is_async, is_function, needs_coroutine
+from graft.plan.calls import JournalPage, is_async, is_function, needs_coroutine
 from graft.plan.computed_limits import LimitValues, attached_limits, with_recorded_timeout
 from graft.plan.placement import with_executor
 from graft.usercode.by_value.files import is_by_value, manifest_file
@@ -245,6 +245,11 @@ class Assigner:
             last_heartbeat=self._last_heartbeat(run, effect),
             generation=run.generation,
         )
+
+    def next_page(self, function: StepKey) -> tuple[str, JournalPage]:
+        """Return the path of a suspended function, and the entries that it has not read yet."""
+        lookup = ActivationLookup(self._values, self._view, function, "", None, self._engine.state.meta.failovers)
+        return self._paths.path(*function), lookup.read_page()
 
     def _recorded_limits(self, key: StepKey) -> LimitValues:
         step = self._engine.state.steps.get(key)

@@ -33,10 +33,10 @@ from graft.engine.commands import (
 )
 from graft.engine.driver.assignments import Assigner
 from graft.engine.driver.chunks import ChunkQueue
+from graft.engine.driver.continuations import Offers
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.environment import MemberEnvironment
 from graft.engine.driver.orders import DetachJob, Order, RunAttempt, StopAttempt, SubmitCommand
-from graft.engine.driver.predictions import Predictions
 from graft.engine.jobs import DETACHED
 from graft.engine.records import JobRecord, LastHeartbeat
 from graft.engine.registries.cache import key_digest
@@ -102,6 +102,7 @@ class Attempts:
         is_stopping: True during shutdown.
         may_start: Returns whether the member holds a lease.
         may_batch: Returns whether all members can decode `SucceedAttempts`.
+        may_offer: Returns whether calls may come with an offer to continue their flow.
     """
 
     def __init__(self, environment: MemberEnvironment, engine: Engine, assigner: Assigner, time: EngineTime) -> None:
@@ -121,14 +122,14 @@ class Attempts:
         self._behind_chunks: dict[tuple[StepKey, int], _PendingOutcome] = {}  # until those are applied
         self._held: list[StartAttempt] = []  # waiting for a lease
         self._paging: list[tuple[StartAttempt, int | None]] = []  # postponed activations, and the page they need
-        self.predictions = Predictions(self._member, engine, assigner, time, environment.clock)
-        self._predicted: list[Assignment] = []  # activations to run ahead of the results that are held for them
+        self._offers = Offers(self._member, engine, assigner, time)
         self.jobs: dict[StepKey, JobAttempt] = {}
         self._suspended: set[StartAttempt] = set()  # jobs that were detached when the lease expired
         self.incarnation = environment.entropy.u64() >> 1
         self.is_serving = self.is_stopping = False
         self.may_start: Callable[[], bool] = lambda: True
         self.may_batch: Callable[[], bool] = lambda: True
+        self.may_offer: Callable[[], bool] = lambda: False
 
     @property
     def running(self) -> int:
@@ -137,7 +138,7 @@ class Attempts:
     @property
     def has_other_work(self) -> bool:
         """True if an attempt is under way, and so may finish together with the one that just has."""
-        return len(self._running) > len(self._predicted) or bool(self.jobs)
+        return bool(self._running or self.jobs)
 
     @property
     def has_lost(self) -> bool:
@@ -166,9 +167,6 @@ class Attempts:
         step = self._engine.state.steps.get(effect.key)
         if step is None or step.token != effect.token or step.member != self._member:
             return None
-        if self.predictions.is_running(effect.key):
-            self.predictions.postpone(effect)
-            return None
         if step.job:
             return self._start_job(effect, self._engine.state.jobs[step.job])
         if step.is_reclaimed:
@@ -177,7 +175,15 @@ class Attempts:
         elif step.status == "cancelling" and (effect.key, effect.token) not in self._running:
             return self._cancel_unstarted(effect)
         self._running.setdefault((effect.key, effect.token), False)
-        return RunAttempt(self._assigner.assignment(effect, page))
+        assignment = self._assigner.assignment(effect, page)
+        if assignment.is_awaited and self.may_offer() and (offer := self._offers.make(assignment)) is not None:
+            assignment = replace(assignment, offer=offer)
+        return RunAttempt(assignment)
+
+    def may_continue(self, call: Assignment) -> bool:
+        """Return whether a call's offer still stands, for a worker that can ask."""
+        is_active = self.is_serving and not self.is_stopping and self.may_start()
+        return is_active and self._offers.waiting_function(call) is not None
 
     def _start_job(self, effect: StartAttempt, job: JobRecord) -> Order | None:
         if self.job_attempt(effect.key, effect.token) is not None:
@@ -273,10 +279,6 @@ class Attempts:
     def settled(self, assignment: Assignment, outcome: Outcome, version: int) -> None:
         """Queue an outcome in a form that cluster `version` supports. Call `submit` afterwards."""
         is_lost = self._running.pop((assignment.key, assignment.token), False) and outcome.status == "cancelled"
-        if self.predictions.is_running(assignment.key):
-            if (command := self.predictions.end(assignment.key, outcome)) is not None:
-                self._enqueue_held(command)
-            return
         is_detached, cost = False, 0.0
         if assignment.job is not None:
             if self.job_attempt(assignment.key, assignment.token) is None:
@@ -327,56 +329,26 @@ class Attempts:
             outcome = replace(outcome, error=evolve(outcome.error, title=f"{outcome.error.title} ({REPLACED_ITEM})"))
         size = len(outcome.value or b"") + len(outcome.state or b"") + len(outcome.adds or b"")
         size += sum(len(name) + len(digest) for name, digest in outcome.dependencies)
+        result: AttemptSettled | Success
+        if status != "succeeded" or not outcome.is_only_a_value or cost:
+            result = self._settle_command(assignment, outcome, status, cost)
+        elif outcome.continuation is None or not (prediction := self._offers.accept(assignment, outcome.continuation)):
+            result = Success(*assignment.key, assignment.token, outcome.value)
+        else:
+            result = AttemptSettled(
+                *assignment.key,
+                token=assignment.token,
+                status=status,
+                value=outcome.value,
+                prediction=prediction,
+                **self._time.stamp(),
+            )
+            if prediction.adds is not None:
+                self._instruments.add(SETTLED, 1, prediction.status)
+                size += len(prediction.adds) + len(prediction.value or b"")
         self._settling[(assignment.key, assignment.token)] = size
         self.unrecorded_bytes += size
-        is_plain = status == "succeeded" and outcome.is_only_a_value and not cost
-        result = (
-            Success(*assignment.key, assignment.token, outcome.value)
-            if is_plain
-            else self._settle_command(assignment, outcome, status, cost)
-        )
-        if not (isinstance(result, Success) and self._predict(assignment, result, version)):
-            self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
-
-    def _predict(self, call: Assignment, success: Success, version: int) -> bool:
-        """Hold the result of an awaited call, and queue the activation that it will cause. Return False if not."""
-        is_supported = self.predictions.is_enabled and version >= AttemptSettled.field_versions["prediction"]
-        if not (is_supported and call.is_awaited):
-            return False
-        # On a busy member, outcomes share their entries and syncs anyway, and activations would outlast the hold.
-        is_busy = len(self._settling) > MAX_UNBATCHED or len(success.value or b"") > MAX_BATCH_BYTES
-        if is_busy or self.is_stopping or not self.may_start() or self._chunks.is_pending((call.key, call.token)):
-            return False
-        activation = self.predictions.begin(call, success, self.incarnation)
-        if activation is not None:
-            self._running[activation.key, activation.token] = False
-            self._predicted.append(activation)
-        return activation is not None
-
-    def _continue_successors(self) -> None:
-        """Start or settle the attempts that have waited for a predicted activation."""
-        for effect, assignment, outcome in self.predictions.take_successors(self._settling):
-            if outcome is None:
-                self._paging.append((effect, None))
-            else:
-                self.settled(assignment, outcome, AttemptSettled.field_versions["prediction"])
-
-    def release_held(self, *, everything: bool = False) -> None:
-        """Queue the results whose predicted activations take too long, or all. Call `submit` afterwards."""
-        for command in self.predictions.release_due(everything=everything):
-            self._enqueue_held(command)
-
-    def _enqueue_held(self, command: AttemptSettled) -> None:
-        attempt = (command.run, command.scope, command.ordinal), command.token
-        prediction = command.prediction
-        if prediction is None or attempt not in self._settling:
-            return  # A snapshot has shown that the attempt no longer counts.
-        if prediction.adds is not None:
-            self._instruments.add(SETTLED, 1, prediction.status)
-        added = len(prediction.adds or b"") + len(prediction.value or b"")
-        self._settling[attempt] += added
-        self.unrecorded_bytes += added
-        self._enqueue(attempt, _PendingOutcome(self._settling[attempt], command))
+        self._enqueue((assignment.key, assignment.token), _PendingOutcome(size, result))
 
     def _enqueue(self, attempt: tuple[StepKey, int], outcome: _PendingOutcome) -> None:
         if self._chunks.is_pending(attempt):
@@ -427,10 +399,6 @@ class Attempts:
         """Submit as many queued outcomes as backpressure allows, or all of them if `everything` is set."""
         if batches := self._chunks.next_batches():
             return [SubmitCommand(AppendChunks(batches, **self._time.stamp())), *self.submit(everything=everything)]
-        self._continue_successors()
-        if self._predicted:
-            predicted, self._predicted = self._predicted, []
-            return [*map(RunAttempt, predicted), *self.submit(everything=everything)]
         if self._paging:
             paging, self._paging = self._paging, []
             starts = [order for request in paging if (order := self.start(*request)) is not None]

@@ -56,6 +56,7 @@ from graft.raft.driver import RaftDriver
 from graft.security.keys.file_keys import file_key
 from graft.storage.failures import translate
 from graft.worker import Assignment, Outcome
+from graft.worker.continuations import Continuations
 from graft.worker.heartbeat import ProgressNote
 from graft.worker.processes.orphans import stop_leftovers
 from graft.worker.spill_file import SpilledValue, SpillFile
@@ -257,8 +258,9 @@ class Host:
         self._idle = trio.Event()
         self._recorded = trio.Event()
         self._leader_wakeup = trio.Event()  # wakes `lead`
-        self._hold = trio.CancelScope()  # expires when a held result is due
-        self._hold_due = math.inf  # that time, on the member's clock
+        self._continuations = Continuations(
+            self._cancel_in_worker, orchestrator.time.clock, self.attempts.may_continue, is_remote=False
+        )
         self.driver.replay()
 
     @property
@@ -380,16 +382,10 @@ class Host:
                 await self.confirm_stopped(incarnation, origin)
         await self.submitter.request(self.registration())
 
-    async def predict(self) -> None:
-        """Enable predicted activations, and release the results that they hold up, until cancelled."""
-        self.attempts.predictions.is_enabled = True
-        while True:
-            self._hold = trio.CancelScope()
-            self._hold_due = math.inf
-            self.attempts.release_held()
-            self._submit_outcomes()
-            with self._hold:
-                await trio.sleep_forever()
+    async def continue_flows(self) -> None:
+        """Let workers continue coroutines with the results of their calls, until cancelled."""
+        self.attempts.may_offer = lambda: self.driver.version >= AttemptSettled.field_versions["prediction"]
+        await self._continuations.run()
 
     async def confirm_stopped(self, incarnation: int, origin: str) -> None:
         """Stop what is left of an earlier incarnation, and report that to the cluster."""
@@ -404,10 +400,9 @@ class Host:
 
         Later outcomes are discarded. Those attempts count as lost when the next incarnation registers.
         """
-        self.attempts.predictions.is_enabled = False
+        self._continuations.release_all()
         while self._overflow:
             self._record(*self._overflow.take())
-        self.attempts.release_held(everything=True)
         self._execute(self.attempts.submit(everything=True))
         self._worker, self.attempts.is_serving = None, False
 
@@ -496,10 +491,6 @@ class Host:
     def _execute(self, orders: Sequence[Order]) -> None:
         for order in orders:
             _ORDER_HANDLERS[type(order)](self, order)
-        due = self.attempts.predictions.next_deadline
-        if due != self._hold_due:
-            self._hold_due = due
-            self._hold.deadline = trio.current_time() + due - self.environment.clock.monotonic()
         if self.large_decisions is not None and self.orchestrator.decisions.has_large:
             self.large_decisions.wake()
 
@@ -512,7 +503,12 @@ class Host:
             and self.driver.version >= AppendChunks.since_version
         ):
             assignment = replace(assignment, emit=partial(self._emitted, assignment))
-        if assignment not in self._overflow:  # a snapshot repeats orders, even for spilled results
+        if assignment in self._overflow:  # A snapshot repeats orders, even for spilled results.
+            return
+        if assignment.app is None:
+            # This goes above the worker hosts, because a function does not share a process with its tasks there.
+            self._continuations.start(self._worker.start, assignment, self._settled)
+        else:
             self._worker.start(assignment, self._settled)
 
     def _emitted(self, assignment: Assignment, chunks: Sequence[bytes]) -> None:
@@ -562,8 +558,12 @@ class Host:
         job = self.attempts.jobs.get(order.key)
         if job is not None and job.may_run and self.job_runner is not None:
             self.job_runner.cancel(order.key, order.token)
-        elif self._worker is not None:
-            self._worker.cancel(order.key, order.token)
+        else:
+            self._continuations.cancel(order.key, order.token)
+
+    def _cancel_in_worker(self, key: StepKey, token: int) -> None:
+        if self._worker is not None:
+            self._worker.cancel(key, token)
 
     def _detach_job(self, order: DetachJob) -> None:
         if self.job_runner is not None:

@@ -1,6 +1,6 @@
-"""Recording of a call's result together with the activation that it causes (`graft.engine.driver.predictions`).
+"""Recording of a call's result together with the activation that it causes (`graft.worker.continuations`).
 
-The member has run that activation before the result was committed, on the journal as it expected it to become. If the
+A worker has run that activation before the result was committed, on the journal as it expected it to become. If the
 journal is not what it assumed, only the result is recorded, and the function is activated as usual.
 """
 

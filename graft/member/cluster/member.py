@@ -174,7 +174,7 @@ class ClusterMember:
             self.runs.quotas.lead,
             TriggerWatcher(host).lead,
         )
-        self.predicts = True  # see `Host.predict`
+        self.continues_flows = True  # see `Host.continue_flows`
         self._duties = LeaderTasks(host, clocks.synchronize, duties)
         self.runs.candidates = self.indexer = Indexer(host)
 
@@ -277,8 +277,8 @@ class ClusterMember:
             self.runs.nursery = nursery
             await nursery.start(self.host.driver.run)
             self.host.serve(worker)
-            if self.predicts:
-                nursery.start_soon(self.host.predict)
+            if self.continues_flows:
+                nursery.start_soon(self.host.continue_flows)
             nursery.start_soon(self.submitter.run)
             nursery.start_soon(self._duties.run)
             nursery.start_soon(self.changes.run)

@@ -39,6 +39,9 @@ EPOCH_MS: Final = 1_800_000_000_000  # wall time at second 0
 RETRY_US: Final = 300_000
 MAX_EVENTS: Final = 300_000
 
+FIRST_CONTINUING_SEED: Final = 1 << 40
+"""The first seed whose workers continue coroutines in the full tier. Lower ones keep the meaning that they had."""
+
 
 class RaftTime:
     """A clock that shows heap time, shared by all members."""

@@ -47,7 +47,7 @@ from graft.raft.messages import Message
 from graft.service.local import LocalService
 from graft.service.maintenance.blob_collector import FileCollector
 from graft.sim.disk import DiskImage
-from graft.sim.flow.cluster import FlowCluster
+from graft.sim.flow.cluster import FIRST_CONTINUING_SEED, FlowCluster
 from graft.sim.flow.process import ELECTION_SECONDS
 from graft.sim.full.environment import RunEnvironment
 from graft.sim.full.raft_monitor import RaftMonitor, is_first, watch_of
@@ -224,7 +224,7 @@ class TrioProcess:
         capacity, observer = evolve(self.cluster.capacities[id], address=id), _Observer(self)
         make = partial(ClusterMember, environment, capacity, observer=observer, strict=True)
         self.member = self._context.run(make)
-        self.member.predicts = False  # Predictions would change what the seeds of earlier releases do.
+        self.member.continues_flows = self.cluster.seed >= FIRST_CONTINUING_SEED
         store.disk = self.disk.take
         self._observe_applies()
 

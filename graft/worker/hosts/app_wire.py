@@ -30,6 +30,7 @@ from msgspec import Meta
 
 from graft.errors import GraftError, UsageError
 from graft.ids import StepKey
+from graft.worker.assignment import ContinuationOffer
 from graft.worker.hosts import wire
 
 VERSION: Final = 2
@@ -37,6 +38,9 @@ VERSION: Final = 2
 
 RECLAIM_VERSION: Final = 2
 """The first version whose workers keep their attempts when a stream ends."""
+
+CONTINUATION_VERSION: Final = 2
+"""The first version whose workers continue a coroutine with the result of its call."""
 
 HEARTBEAT_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 15.0  # after which either side gives up on the other
@@ -80,6 +84,13 @@ class Terms(wire.Message, frozen=True):
     number: int
     origin: int
     fence_seconds: float | None
+
+
+class MayContinue(wire.Message, frozen=True):
+    """The `Assignment.offer` of the attempt in the next `Start`."""
+
+    number: int
+    offer: ContinuationOffer
 
 
 class Committed(wire.Message, frozen=True):
@@ -217,6 +228,7 @@ MemberMessage = (
     | HandOver
     | Claimed
     | Terms
+    | MayContinue
     | Committed
     | Heard
     | Resume

@@ -44,7 +44,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.spilled import INLINE_BYTES, decode_stored
 from graft.plan.state import MAX_STATE_BYTES, validate_update
 from graft.statuses import SUSPENDED
-from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Outcome
+from graft.worker.assignment import MAX_DEPENDENCY_BYTES, Assignment, CacheHit, CacheLookup, Continuation, Outcome
 from graft.worker.chunks import counted_size
 from graft.worker.failures import DETAIL_CHARS, TITLE_CHARS, shorten
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES
@@ -302,7 +302,9 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
     check_heartbeat(outcome.heartbeat)
     if status == "succeeded":
         _check_success(outcome, assignment)
-        return outcome
+        if outcome.continuation is None:
+            return outcome
+        return replace(outcome, continuation=_validate_continuation(outcome.continuation, assignment))
     role = getattr(assignment.node.action, "role", "task")
     if (outcome.value is not None and role == "task") or outcome.state is not None:
         raise ProtocolError("a result or state update for an unsuccessful attempt")
@@ -338,6 +340,18 @@ def validate_outcome(outcome: Outcome, assignment: Assignment) -> Outcome:
         has_committed=outcome.has_committed and status == "failed",
         heartbeat=outcome.heartbeat,
     )
+
+
+def _validate_continuation(continuation: Continuation, call: Assignment) -> Continuation | None:
+    """Return a continuation that is safe to replicate, or None if it has no offer, as after a reclaim."""
+    if call.offer is None:
+        return None
+    if continuation.outcome is None:
+        return continuation
+    outcome = validate_outcome(continuation.outcome, call.offered_function())
+    if outcome.stored_hashes():
+        raise ProtocolError("a continuation with stored files")
+    return replace(continuation, outcome=outcome)
 
 
 def _page_request(encoded: bytes) -> bytes:
